@@ -208,7 +208,7 @@ impl Admissions {
                 Ok(HostResponse::RemovedServers(removed_servers(&catalog, self.context.datacenter())))
             }
             HostAction::Leave { token } => {
-                if let Some(write) = join::leave(&self.server.raft().catalog(), &token) {
+                if let Some(write) = join::leave(&self.server.raft().catalog(), &token, now_or_latest()) {
                     propose(&self.server, write).await?;
                 }
                 Ok(HostResponse::Withdrawn)

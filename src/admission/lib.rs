@@ -5,6 +5,7 @@
 //! lictor init ─client─> Admissions ─> decide::join ─> catalog
 //! agent ─certificate──> Admissions ─> decide::sign ─> authority
 //! agent ─standing─────> Admissions ─> decide::standing
+//! ephemeral ─────────> Admissions ─> decide::join ─> catalog
 //! lictor remove ─HTTP─> decide::remove ─> catalog ─> removed_servers ─> client agents
 //! ```
 //!
@@ -19,6 +20,7 @@ mod certificate;
 pub mod client;
 mod context;
 pub mod decide;
+mod ephemeral;
 mod first;
 mod line;
 mod removed_servers;

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     certificate::{AutoEncrypt, Invited, follow_hosts, follow_roots, keep_valid},
     context::Context,
-    first, removed_servers,
+    ephemeral, first, removed_servers,
     seed::Seed,
 };
 use lictor_io::task::spawn_until;
@@ -49,5 +49,6 @@ pub fn start(
     spawn_until(tasks, stop, follow_hosts(server.raft().clone(), context.tls.clone()));
     if settings.is_invited {
         spawn_until(tasks, stop, first::run(context.clone(), server.clone(), seed, storing));
+        spawn_until(tasks, stop, ephemeral::remove_when_gone(context.clone(), server.clone()));
     }
 }

@@ -7,7 +7,7 @@ use super::{
     agent::{self, reload, validate},
     catalog::{list, maint, services, watch},
     client::{WithAgent, WithServers},
-    cluster::{event, invite, keygen, keyring, members, remove, rtt},
+    cluster::{event, hosts, invite, keygen, keyring, members, remove, rtt},
     connect,
     dns::{explain, flush, install, key::DnsKey},
     failure::Outcome,
@@ -64,6 +64,9 @@ pub enum Command {
     /// Configures gRPC clients, so that they follow the healthy instances of a service without a proxy
     #[command(subcommand)]
     Grpc(grpc::Grpc),
+    /// Lists the invited hosts, or changes the services that one may register
+    #[command(after_help = "Example: lictor hosts -services 'web,api-*' ash")]
+    Hosts(WithAgent<hosts::Hosts>),
     /// Copies services, keys and tokens from a Consul datacenter
     #[command(after_help = "Example: lictor import -from http://consul:8500 -follow")]
     Import(WithServers<import::Import>),
@@ -320,6 +323,7 @@ impl Command {
             Command::Explain(command) => command.run(explain::explain),
             Command::ForceLeave(command) => command.run(members::force_leave),
             Command::Grpc(command) => command.run(),
+            Command::Hosts(command) => command.run(hosts::hosts),
             Command::Import(command) => command.run(import::import),
             Command::Info(command) => command.run(info::info),
             Command::Intention(command) => command.run(),

@@ -18,6 +18,7 @@ keys! {
         uses: Option<u32>,
         ttl: String = "TTL",
         services: Option<Vec<String>>,
+        ephemeral: bool,
     }
 }
 
@@ -71,6 +72,8 @@ pub enum InviteError {
     InvalidUses { found: u32, max: u32 },
     #[error("TTL: found {0:?}; expected a duration such as 24h")]
     InvalidTtl(String),
+    #[error("only client agents can be ephemeral, and only if the servers are from `lictor init`")]
+    NotEphemeral,
     #[error(transparent)]
     Denied(#[from] NeedsManagement),
     #[error(
@@ -132,6 +135,7 @@ impl InvitationBody {
             role,
             datacenter,
             services: host_services(&services).map_err(InviteError::InvalidName)?,
+            is_ephemeral: self.ephemeral,
             uses_left: uses,
             returns_left: uses + RETURNS,
             expires_at: now.saturating_add(ttl_nanos),
@@ -157,6 +161,11 @@ impl Inviter<'_> {
             }
             ServerCertificate::FromFiles if is_privileged => return Err(InviteError::OnlyClientAgents),
             ServerCertificate::FromFiles | ServerCertificate::Invited => {}
+        }
+        if invitation.is_ephemeral
+            && (*role != HostRole::Client || self.certificate != ServerCertificate::Invited)
+        {
+            return Err(InviteError::NotEphemeral);
         }
 
         let exists = is_here || self.catalog.has_invited_server(datacenter) || (self.reaches)(datacenter);

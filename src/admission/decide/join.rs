@@ -7,6 +7,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use uuid::Uuid;
 
+use crate::authority::HOST_CERTIFICATE_SECS;
 use lictor_catalog::{
     Catalog, HostRole, HostWrite, NewHost, RESTORED_SERF_HEALTH, Refusal, Secret, Text, UNKNOWN_INVITATION,
     check_host_name, fold,
@@ -73,6 +74,8 @@ pub enum WithdrawError {
 
 /// Time after its join in which a host can give its use of the invitation back.
 const WITHDRAWAL_TIME: Duration = Duration::from_secs(10 * 60);
+/// Time for which the token of a removed ephemeral host blocks its certificate. That has expired a day earlier.
+const BLOCKING_NANOS: u64 = (HOST_CERTIFICATE_SECS as u64 + 24 * 60 * 60) * 1_000_000_000;
 
 impl Situation<'_> {
     /// Checks a join on the leader of the primary datacenter.
@@ -203,13 +206,18 @@ pub fn withdraw(catalog: &Catalog, secret: &Secret, now: u64) -> Result<Option<H
     }))
 }
 
-/// Returns the write with which the host with this token removes itself. `None` if there is no such host.
-pub fn leave(catalog: &Catalog, secret: &Secret) -> Option<HostWrite> {
-    let host = catalog.token_by_secret(&secret.0)?.host.as_deref()?;
-    (!host.is_removed && !host.is_for_replication).then_some(HostWrite::Remove {
-        datacenter: host.datacenter.clone(),
-        node: host.node.clone(),
-        returns_use: false,
+/// Returns the write with which the host with this token removes itself. `None` if there is no such host. `now` is in
+/// nanoseconds since 1970.
+pub fn leave(catalog: &Catalog, secret: &Secret, now: u64) -> Option<HostWrite> {
+    let token = catalog.token_by_secret(&secret.0)?;
+    let host = token.host.as_deref().filter(|host| !host.is_removed && !host.is_for_replication)?;
+    Some(match host.is_ephemeral {
+        true => HostWrite::Retire { accessor: token.accessor, forget_at: now.saturating_add(BLOCKING_NANOS) },
+        false => HostWrite::Remove {
+            datacenter: host.datacenter.clone(),
+            node: host.node.clone(),
+            returns_use: false,
+        },
     })
 }
 

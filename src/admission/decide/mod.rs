@@ -4,11 +4,13 @@
 
 pub mod address;
 pub(crate) mod attempts;
+pub(crate) mod ephemeral;
 pub mod invite;
 pub(crate) mod join;
 pub(crate) mod place;
 pub mod remove;
 pub mod rights;
+pub mod services;
 pub(crate) mod sign;
 pub(crate) mod standing;
 #[cfg(test)]

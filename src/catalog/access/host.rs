@@ -22,6 +22,9 @@ pub struct HostIdentity {
     pub invitation: Uuid,
     /// Whether the host was removed. Its token stays, so that servers reject the certificates that name it.
     pub is_removed: bool,
+    /// Whether the servers remove the host once it is gone.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_ephemeral: bool,
 }
 
 /// Maximum number of service names in an invitation. More are rejected.
@@ -81,8 +84,8 @@ impl HostIdentity {
         *name != *RESERVED && (is_sidecar || self.services.iter().any(matches))
     }
 
-    /// Returns whether the invitation has this name without a wildcard.
-    pub(super) fn lists(&self, name: &str) -> bool {
+    /// Returns whether the host has this name without a wildcard, as the mesh needs it.
+    pub fn lists(&self, name: &str) -> bool {
         !name.ends_with('*') && self.services.iter().any(|own| own.eq_ignore_ascii_case(name))
     }
 }

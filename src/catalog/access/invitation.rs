@@ -26,6 +26,9 @@ pub struct Invitation {
     pub datacenter: Text,
     /// See [`HostIdentity::services`].
     pub services: Arc<[Text]>,
+    /// See [`HostIdentity::is_ephemeral`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_ephemeral: bool,
     pub uses_left: u32,
     /// How often a host that has failed to start can still give its use back.
     pub returns_left: u32,
@@ -85,6 +88,16 @@ pub enum HostWrite {
         datacenter: Text,
         node: Text,
         returns_use: bool,
+    },
+    /// Removes the host with this token. The token expires at `forget_at`, in nanoseconds since 1970.
+    Retire {
+        accessor: Uuid,
+        forget_at: u64,
+    },
+    /// Replaces the names of the services that the host with this token may register.
+    SetServices {
+        accessor: Uuid,
+        services: Arc<[Text]>,
     },
 }
 
@@ -175,12 +188,18 @@ impl Catalog {
         hosts.filter_map(|(_, _, id)| self.token(*id))
     }
 
+    /// Returns the hosts of a datacenter that were not removed, each with its own token, in the order of their names.
+    pub fn hosts(&self, datacenter: &str) -> impl Iterator<Item = (&Token, &HostIdentity)> + use<'_> {
+        let key = fold_key(&datacenter.into());
+        let ids = self.acls.tokens.lookups.by_host.range((key.clone(), Text::default(), Uuid::nil())..);
+        let tokens = ids.take_while(move |(own, ..)| *own == key).filter_map(|(_, _, id)| self.token(*id));
+        let hosts = tokens.filter_map(|token| Some((&**token, token.host.as_deref()?)));
+        hosts.filter(|(_, host)| !host.is_for_replication)
+    }
+
     /// Returns whether a server of a datacenter has joined with an invitation, and has not been removed.
     pub fn has_invited_server(&self, datacenter: &str) -> bool {
-        let key = fold_key(&datacenter.into());
-        let hosts = self.acls.tokens.lookups.by_host.range((key.clone(), Text::default(), Uuid::nil())..);
-        let mut hosts = hosts.take_while(|(own, ..)| *own == key).filter_map(|(_, _, id)| self.token(*id));
-        hosts.any(|token| token.host.as_ref().is_some_and(|host| host.is_server))
+        self.hosts(datacenter).any(|(_, host)| host.is_server)
     }
 
     /// Returns the accessor IDs of the tokens of removed hosts.
@@ -189,7 +208,7 @@ impl Catalog {
     }
 
     /// Gives a restored catalog the hosts of `current` with their authority. A restore must neither lock out the hosts that
-    /// have joined since the snapshot, nor bring removed ones back.
+    /// have joined since the snapshot, nor bring removed ones or former services back.
     pub(crate) fn keep_hosts(&mut self, current: &Catalog) {
         if current.agents_authority().is_none() {
             return;
@@ -202,6 +221,7 @@ impl Catalog {
             let is_removed = |token: &Token| token.host.as_ref().is_some_and(|host| host.is_removed);
             if former.is_none() && write.catalog.token_by_secret(&token.secret.0).is_none()
                 || is_removed(token)
+                || former.as_ref().is_some_and(|former| has_other_services(former, token))
             {
                 let links = write.links_of(token);
                 write.put(Token { links, roles: Vec::new(), ..Token::clone(token) }, former.as_deref());
@@ -209,6 +229,14 @@ impl Catalog {
         }
         write.finish();
     }
+}
+
+fn has_other_services(former: &Token, current: &Token) -> bool {
+    former
+        .host
+        .as_ref()
+        .zip(current.host.as_ref())
+        .is_some_and(|(former, current)| !former.is_removed && former.services != current.services)
 }
 
 impl Write<'_> {
@@ -254,8 +282,29 @@ impl Write<'_> {
             HostWrite::Remove { datacenter, node, returns_use } => {
                 self.remove_host(&datacenter, &node, returns_use)
             }
+            HostWrite::Retire { accessor, forget_at } => self.retire(accessor, forget_at),
+            HostWrite::SetServices { accessor, services } => {
+                let (former, host) = self.current_host(accessor).ok_or("the host was removed")?;
+                let host = Some(HostIdentity { services, ..host }.into());
+                self.put(Token { host, ..Token::clone(&former) }, Some(&former));
+            }
         }
         Ok(())
+    }
+
+    /// Returns a token with its host, unless that was removed.
+    fn current_host(&self, accessor: Uuid) -> Option<(Arc<Token>, HostIdentity)> {
+        let token = self.catalog.token(accessor)?;
+        let host = token.host.as_deref().filter(|host| !host.is_removed)?;
+        Some((token.clone(), host.clone()))
+    }
+
+    fn retire(&mut self, accessor: Uuid, forget_at: u64) {
+        let Some((_, host)) = self.current_host(accessor) else { return };
+        self.remove_host(&host.datacenter, &host.node, false);
+        if let Some(former) = self.catalog.token(accessor).cloned() {
+            self.put(Token { expires_at: Some(forget_at), ..Token::clone(&former) }, Some(&former));
+        }
     }
 
     fn join(&mut self, id: Uuid, host: NewHost, is_name_taken: bool) -> Result<(), String> {
@@ -267,6 +316,7 @@ impl Write<'_> {
             is_server: *role != HostRole::Client,
             services: services.clone(),
             invitation: id,
+            is_ephemeral: former.is_ephemeral,
             ..HostIdentity::default()
         };
         match self.catalog.token_by_secret(&host.secret.0).map(|token| token.host.as_deref()) {

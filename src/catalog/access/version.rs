@@ -1,13 +1,15 @@
 //! The command version that a server needs for each object. An older server would drop fields that it does not know, or
 //! reject what the others accept.
 
-use super::{AclRow, AclWrite, Acls, AuthMethod, BindingRule, Role, TemplatedPolicy, Token};
+use super::{AclRow, AclWrite, Acls, AuthMethod, BindingRule, HostWrite, Role, TemplatedPolicy, Token};
 use crate::AnyRecord;
 
 /// The version that introduced access control.
 const FIRST: u32 = 4;
 /// The version that introduced templated policies, binding rules for policies, and logins from Kubernetes.
 pub(super) const WITH_TEMPLATES: u32 = 7;
+/// The version that introduced ephemeral hosts, and changes of the services of a host.
+pub(crate) const WITH_HOST_CHANGES: u32 = 8;
 
 fn version_if(is_new: bool) -> u32 {
     if is_new { WITH_TEMPLATES } else { FIRST }
@@ -67,6 +69,22 @@ impl AclWrite {
             | AclWrite::DeleteRole(_)
             | AclWrite::DeleteAuthMethod { .. }
             | AclWrite::DeleteBindingRule(_) => FIRST,
+        }
+    }
+}
+
+impl HostWrite {
+    pub(crate) fn version(&self) -> u32 {
+        match self {
+            HostWrite::Invite { invitation, .. } if invitation.is_ephemeral => WITH_HOST_CHANGES,
+            HostWrite::Retire { .. } | HostWrite::SetServices { .. } => WITH_HOST_CHANGES,
+            HostWrite::CreateAuthority(_)
+            | HostWrite::SetGossipKey(_)
+            | HostWrite::Invite { .. }
+            | HostWrite::Revoke(_)
+            | HostWrite::Join { .. }
+            | HostWrite::First { .. }
+            | HostWrite::Remove { .. } => 6,
         }
     }
 }

@@ -286,7 +286,7 @@ impl Command {
             Command::SetCa(_) => 5,
             Command::ConfigEntries(_) | Command::Intention(_) => 5,
             Command::SetVirtualRange(_) | Command::Zone(_) => 5,
-            Command::Host(_) => 6,
+            Command::Host(write) => write.version(),
             Command::Permitted { command, .. } => command.version().max(4),
             Command::Records { deleted, records } => {
                 let deleted = deleted.iter().map(|key| key.table().version);

@@ -193,9 +193,9 @@ pub(super) fn replicated() -> impl Iterator<Item = &'static Declaration> + Clone
     TABLES.iter().filter(|table| table.is_replicated)
 }
 
-/// Returns the version of the newest table.
+/// Returns the version of the newest table or command.
 pub(super) const fn newest_version() -> u32 {
-    let (mut newest, mut tables) = (RELEASED_VERSION, TABLES);
+    let (mut newest, mut tables) = (crate::access::WITH_HOST_CHANGES, TABLES);
     while let [table, rest @ ..] = tables {
         (newest, tables) = (if table.version > newest { table.version } else { newest }, rest);
     }

@@ -27,6 +27,9 @@ pub struct Invite {
     /// names of the services that the hosts may register, such as 'web,api-*'; the mesh needs names without *
     #[arg(long, value_name = "NAMES", default_value = "*")]
     services: String,
+    /// let the servers remove each host when it leaves, or after an hour as failed; for containers and autoscaling
+    #[arg(long)]
+    ephemeral: bool,
     /// list the invitations that can be used
     #[arg(long, conflicts_with = "revoke")]
     list: bool,
@@ -47,6 +50,8 @@ struct Invitation {
     uses: usize,
     expiration_time: String,
     services: Vec<String>,
+    #[serde(default)]
+    ephemeral: bool,
     #[serde(default)]
     invitation: String,
 }
@@ -78,27 +83,50 @@ pub async fn invite(client: Client, flags: Invite) -> Outcome {
         (true, true) => "server",
         (true, false) => "client",
     };
-    let services: Vec<&str> =
-        flags.services.split(',').map(str::trim).filter(|name| !name.is_empty()).collect();
-    let body = json!({"Role": role, "Datacenter": datacenter, "Uses": flags.uses, "TTL": flags.ttl, "Services": services});
+    let services = service_names(&flags.services);
+    let mut body = json!({"Role": role, "Datacenter": datacenter, "Uses": flags.uses, "TTL": flags.ttl, "Services": services});
     let what = "Error creating the invitation";
+    if flags.ephemeral {
+        // A leader of 0.1.0 would ignore the field. It lacks this route, too.
+        let replication: Value = client.read(Request::get("/v1/acl/replication")).await.context(what)?;
+        for name in
+            [value_text(&replication["SourceDatacenter"]), datacenter].iter().filter(|_| role == "client")
+        {
+            let found = client.find(Request::get("/v1/acl/hosts").with("dc", name)).await.context(what)?;
+            found.ok_or_else(|| {
+                Failure::new("-ephemeral needs lictor 0.2.0 on this agent and on the servers")
+            })?;
+        }
+        body["Ephemeral"] = true.into();
+    }
     let response =
         client.ok(Request::put("/v1/acl/invitation").body(body.to_string())).await.context(what)?;
     response.print(&flags.output, what, |created: Invitation| print(describe(&created)))
 }
 
-fn describe(created: &Invitation) -> String {
-    let Invitation { id, role, datacenter, uses, expiration_time, services, invitation } = created;
-    let hosts = match &**role {
-        "datacenter" => format!("the first server of the new datacenter {datacenter}"),
-        "server" => format!("{} of {datacenter}", count(*uses, "server")),
-        _ => format!("{} of {datacenter}", count(*uses, "client agent")),
-    };
-    let services = match &services[..] {
+/// Splits the value of `-services`.
+pub fn service_names(flag: &str) -> Vec<&str> {
+    flag.split(',').map(str::trim).filter(|name| !name.is_empty()).collect()
+}
+
+/// Describes what a host with these services may register.
+pub fn allowed_services(names: &[String]) -> String {
+    match names {
         [] => "no services".into(),
         [all] if all == "*" => "services with any name except consul (-services narrows that)".into(),
         names => format!("the services {}", names.join(", ")),
+    }
+}
+
+fn describe(created: &Invitation) -> String {
+    let Invitation { id, role, datacenter, uses, expiration_time, services, ephemeral, invitation } = created;
+    let hosts = match &**role {
+        "datacenter" => format!("the first server of the new datacenter {datacenter}"),
+        "server" => format!("{} of {datacenter}", count(*uses, "server")),
+        _ if *ephemeral => format!("{} of {datacenter}", count(*uses, "ephemeral client agent")),
+        _ => format!("{} of {datacenter}", count(*uses, "client agent")),
     };
+    let services = allowed_services(services);
     format!(
         "This invites {hosts}, until {expiration_time}.\nEach host may register {services}.\nRun this there, and keep it secret:\n\n  sudo lictor init {invitation}\n\nOther users of a host can read arguments. To avoid that, run `sudo lictor init -`, and paste the line.\n`lictor invite -revoke {id}` ends it."
     )
@@ -112,6 +140,7 @@ async fn list(client: &Client, output: &OutputFormat) -> Outcome {
     client.ok(request).await.context(what)?.print(output, what, |all: Vec<Invitation>| {
         let line = |it: &Invitation| {
             let Invitation { id, role, datacenter, uses, expiration_time, services, .. } = it;
+            let role = if it.ephemeral { "ephemeral" } else { role };
             format!("{id}\t{role}\t{datacenter}\t{uses}\t{expiration_time}\t{}", services.join(","))
         };
         let head = "ID\tRole\tDatacenter\tUses left\tExpires\tServices".to_string();

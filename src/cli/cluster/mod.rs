@@ -1,6 +1,7 @@
 //! Commands for the members of a cluster: they add and remove members, and use the gossip between them.
 
 pub mod event;
+pub mod hosts;
 pub mod invite;
 pub mod keygen;
 pub mod keyring;

@@ -29,8 +29,10 @@ impl Server {
         let (mut members, mut leadership) = (self.members.clone(), self.raft.leadership());
         let mut watcher = Watcher::new(&self.raft, vec![Table::AclTokens.topic(), Topic::Nodes]);
         let job = self.supervisor.job(&WORK);
+        let mut before = Members::default();
         loop {
             let current = members.borrow_and_update().clone();
+            self.note_contacts(&std::mem::replace(&mut before, current.clone()), &current);
             let (all, parts) = self.counted_members(current);
             job.set(parts);
             counted.send_if_modified(|counted| std::mem::replace(counted, all) != *counted);

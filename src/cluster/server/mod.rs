@@ -15,6 +15,7 @@ mod coordinates;
 mod departure;
 pub(super) mod health;
 mod invited_members;
+mod last_contacts;
 pub(super) mod metrics;
 pub(super) mod operator;
 mod permitted;
@@ -107,6 +108,7 @@ pub struct Server {
     left_out: watch::Sender<BTreeSet<Key>>,
     /// The servers whose clock differs, with the seconds that it is ahead. Empty unless this server leads.
     wrong_clocks: Mutex<Vec<(Text, i64)>>,
+    last_contacts: Mutex<last_contacts::LastContacts>,
     pub(super) write_durations: WriteDurations,
     row_counter: RowCounter,
     /// Empty while the service mesh is disabled.
@@ -172,6 +174,7 @@ impl Server {
             supervisor: setup.supervisor.clone(),
             left_out: watch::Sender::default(),
             wrong_clocks: Mutex::default(),
+            last_contacts: Mutex::default(),
             write_durations: WriteDurations::default(),
             row_counter: RowCounter::default(),
             signing: OnceLock::new(),

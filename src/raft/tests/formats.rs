@@ -86,11 +86,43 @@ async fn files_of_released_versions_are_readable() {
     assert_eq!(Vec::from_iter(ports), Vec::from_iter((0..TURNS).map(named_ports)));
     assert_eq!(seventh.kubernetes_names().filter(|it| &*it.namespace == "shop").count(), usize::from(TURNS));
     assert!(seventh.tokens().any(|token| !token.links.templated.is_empty()));
+
+    let (_, _, eighth) = state_of_version("v8").await;
+    check_rows_of_every_kind(&eighth, &["Acl", "DatacenterId", "Record", "ZoneSerial"]);
+    let hosts = eighth.hosts("dc8").map(|(_, host)| (host.is_ephemeral, host.may_register("db")));
+    assert_eq!(Vec::from_iter(hosts), [(true, true); 4]);
+    let retired = eighth.removed_hosts().iter().filter_map(|id| eighth.token(*id)?.expires_at);
+    assert_eq!(Vec::from_iter(retired), [u64::MAX; 4]);
 }
 
 fn named_ports(turn: u16) -> Ports {
     let port = |name: &str, port, default| NamedPort { name: name.into(), port, default };
     vec![port("http", 80, true), port("grpc", 9000 + turn, false)].into()
+}
+
+/// Returns the commands of version 8.
+fn ephemeral_commands(turn: u16) -> Vec<Command> {
+    if turn < 4 {
+        return Vec::new(); // access control is not bootstrapped yet
+    }
+    let id = uuid::Uuid::from_u128((u128::from(turn) + 1) << 110);
+    let invitation = Invitation {
+        id,
+        datacenter: "dc8".into(),
+        is_ephemeral: true,
+        uses_left: 1,
+        expires_at: 9,
+        ..Default::default()
+    };
+    let (node, secret) = (format!("box-{turn}").into(), Secret(id.to_string().into()));
+    let host = NewHost { node, accessor: id, secret, ..NewHost::default() };
+    let mut writes = vec![
+        HostWrite::Invite { invitation, now: 1 },
+        HostWrite::Join { invitation: id, host, is_name_taken: false },
+        HostWrite::SetServices { accessor: id, services: ["db".into()].into() },
+    ];
+    writes.extend(turn.is_multiple_of(2).then_some(HostWrite::Retire { accessor: id, forget_at: u64::MAX }));
+    writes.into_iter().map(|write| Command::Host(write.into())).collect()
 }
 
 /// Returns the commands of version 7.
@@ -210,6 +242,7 @@ async fn state_of_version(version: &str) -> (ServerId, BTreeMap<ServerId, Peer>,
                 host_commands(turn),
                 port_commands(turn),
                 access_commands(turn),
+                ephemeral_commands(turn),
             ]
             .concat()
             {

@@ -72,7 +72,9 @@ pub(crate) fn may_use_reserve(command: &Command, catalog: &Catalog) -> bool {
             }
         }),
         Command::Acl(AclWrite::Copy { rows, .. }) => rows.is_empty(),
-        Command::Host(write) => matches!(**write, HostWrite::Revoke(_) | HostWrite::Remove { .. }),
+        Command::Host(write) => {
+            matches!(**write, HostWrite::Revoke(_) | HostWrite::Remove { .. } | HostWrite::Retire { .. })
+        }
         Command::Records { records, .. } => records.is_empty(),
         Command::ConfigEntries(write) => write.only_deletes(),
         Command::Intention(write) => write.only_deletes(),

@@ -15,6 +15,7 @@ mod gossip;
 mod grpc_clients;
 mod handover;
 mod health_reports;
+mod host_list;
 mod intruders;
 mod invitations;
 mod invited_hosts;
@@ -57,6 +58,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     handover::SCENARIOS,
     health_reports::SCENARIOS,
     grpc_clients::SCENARIOS,
+    host_list::SCENARIOS,
     intruders::SCENARIOS,
     invitations::SCENARIOS,
     invited_hosts::SCENARIOS,

@@ -1,6 +1,7 @@
 //! Tests of the decisions, with a catalog of the primary datacenter `dc1` to which they apply the writes.
 
 mod address;
+mod ephemeral;
 mod invite;
 mod join;
 mod remove;

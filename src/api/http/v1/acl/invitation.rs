@@ -1,8 +1,7 @@
-//! `/v1/acl/invitation` and `/v1/acl/host`, which Consul does not have: they invite hosts, and remove them.
+//! `/v1/acl/invitation`, which Consul does not have: it invites hosts.
 
 use std::{net::SocketAddr, sync::Arc};
 
-use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::StatusCode;
 
 use super::{
@@ -19,7 +18,6 @@ use lictor_admission::{
     authority::create_agents_authority,
     decide::{
         invite::{self, Contacts, InvitationBody, InviteError, Inviter, ServerCertificate},
-        remove::{end_host, end_hosts, end_invitations},
         rights::NeedsManagement,
     },
 };
@@ -91,47 +89,6 @@ pub async fn revoke(call: Call) -> Outcome {
     Ok(Reply::flag(true))
 }
 
-/// Ends the tokens and the certificate of a host. The response says whether it has joined with an invitation. With the
-/// parameter `role`, the response for such a host is its role. The node `*` selects the whole datacenter.
-pub async fn remove_host(call: Call) -> Outcome {
-    let catalog = primary_catalog(&call)?;
-    let (datacenter, node) =
-        call.rest.split_once('/').ok_or_else(|| HttpError::bad("expected DATACENTER/NODE"))?;
-    if node == "*" {
-        return remove_datacenter(&call, datacenter).await;
-    }
-    let Some(removal) = end_host(&catalog, authorization(&call)?.token(), datacenter, node)? else {
-        return Ok(Reply::flag(false));
-    };
-    let is_server =
-        catalog.host_tokens(datacenter, node).filter_map(|it| it.host.as_ref()).any(|it| it.is_server);
-    write(&call, removal).await?;
-    Ok(match call.query.has("role") {
-        true => Reply::json(|json| json.text(if is_server { "server" } else { "client" })),
-        false => Reply::flag(true),
-    })
-}
-
-/// Ends the invitations and the hosts of another datacenter. The response has the number of these hosts.
-async fn remove_datacenter(call: &Call, datacenter: &str) -> Outcome {
-    /// Maximum number of writes at the same time.
-    const WRITES_MAX: usize = 64;
-    if datacenter.eq_ignore_ascii_case(call.api.datacenter()) {
-        return Err(HttpError::bad(format!(
-            "{datacenter} is the primary datacenter, so it cannot be removed"
-        )));
-    }
-    let write_all = |all: Vec<HostWrite>| {
-        stream::iter(all).map(Ok).try_for_each_concurrent(WRITES_MAX, |next| write(call, next))
-    };
-    let invitations = end_invitations(&*primary_catalog(call)?, authorization(call)?.token(), datacenter)?;
-    write_all(invitations).await?;
-    let hosts = end_hosts(&*primary_catalog(call)?, datacenter);
-    let count = hosts.len() as u64;
-    write_all(hosts).await?;
-    Ok(Reply::json(|json| json.number(count)))
-}
-
 impl From<InviteError> for HttpError {
     fn from(error: InviteError) -> HttpError {
         match error {
@@ -141,6 +98,7 @@ impl From<InviteError> for HttpError {
             | InviteError::DotInDatacenter(_)
             | InviteError::InvalidUses { .. }
             | InviteError::InvalidTtl(_)
+            | InviteError::NotEphemeral
             | InviteError::NoTls
             | InviteError::OnlyClientAgents
             | InviteError::DatacenterExists(_) => HttpError::bad(error.to_string()),
@@ -174,12 +132,13 @@ fn fields(json: &mut Json, invitation: &Invitation) {
         HostRole::Datacenter => "datacenter",
     });
     json.key("Datacenter").text(&invitation.datacenter);
+    json.key("Ephemeral").flag(invitation.is_ephemeral);
     json.key("Uses").number(u64::from(invitation.uses_left));
     json.key("ExpirationTime").text(&encode::time(invitation.expires_at / 1_000_000_000 * 1_000_000_000));
     json.key("Services").list(|json| invitation.services.iter().for_each(|name| json.text(name)));
 }
 
-fn primary_catalog(call: &Call) -> Result<Arc<Catalog>, HttpError> {
+pub(super) fn primary_catalog(call: &Call) -> Result<Arc<Catalog>, HttpError> {
     authorization(call)?;
     match other_primary(call) {
         Some(primary) => {
@@ -189,7 +148,7 @@ fn primary_catalog(call: &Call) -> Result<Arc<Catalog>, HttpError> {
     }
 }
 
-async fn write(call: &Call, write: HostWrite) -> Result<(), HttpError> {
+pub(super) async fn write(call: &Call, write: HostWrite) -> Result<(), HttpError> {
     let reply = call.propose(Command::Host(write.into())).await?;
     reply.map(drop).map_err(|refusal| HttpError::bad(refusal.to_string()))
 }

@@ -12,6 +12,7 @@ mod encode;
 mod expanded;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
+mod host;
 mod invitation;
 mod login;
 mod replication;
@@ -71,8 +72,9 @@ pub const ROUTES: &[Route] = &of_acls([
         |call| Box::pin(invitation::create(call))).datacenter_in(DatacenterIn::Primary),
     Route::write("/v1/acl/invitation/", &["DELETE"], Write(Resource::Acl), Repeat::IfNotExecuted,
         |call| Box::pin(invitation::revoke(call))).datacenter_in(DatacenterIn::Primary),
-    Route::write("/v1/acl/host/", &["DELETE"], Write(Resource::Acl), Repeat::IfNotExecuted,
-        |call| Box::pin(invitation::remove_host(call))).datacenter_in(DatacenterIn::Primary),
+    Route::get("/v1/acl/hosts", Read(Resource::Acl), |call| Box::pin(host::list(call))),
+    Route::write("/v1/acl/host/", &["PUT", "DELETE"], Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(host::handle(call))).datacenter_in(DatacenterIn::Primary),
     Route::get("/v1/acl/policies", Read(Resource::Acl), |call| Box::pin(handle(call, Target::All(Kind::Policy)))),
     Route::put("/v1/acl/policy", Write(Resource::Acl), Repeat::IfNotExecuted,
         |call| Box::pin(handle(call, Target::One(Kind::Policy)))).datacenter_in(DatacenterIn::Primary),

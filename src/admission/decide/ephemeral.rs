@@ -1,0 +1,57 @@
+//! Decides when an ephemeral host is gone for good.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use uuid::Uuid;
+
+use lictor_gossip::Status;
+
+/// Time after which the leader removes an ephemeral host that has failed.
+const FAILED_TIME: Duration = Duration::from_secs(60 * 60);
+/// Time after which the leader removes an ephemeral host that has left. A running host refutes a false leave before that.
+const LEFT_TIME: Duration = Duration::from_secs(15);
+/// Many hosts have failed together if they are at least this number, and more than this share of all hosts.
+const MANY: usize = 3;
+const MANY_PERCENT: usize = 30;
+
+/// An invited host, as the leader of its datacenter sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct Sighting {
+    pub accessor: Uuid,
+    pub is_ephemeral: bool,
+    /// `None` if gossip has no member with its name.
+    pub status: Option<Status>,
+}
+
+/// The ephemeral hosts that are away, each with whether it has left, and the time since which that holds.
+#[derive(Default)]
+pub struct Absences(BTreeMap<Uuid, (bool, Instant)>);
+
+impl Absences {
+    /// Follows all hosts of a datacenter. Returns the accessor IDs of those that must be removed.
+    pub fn follow(&mut self, hosts: &[Sighting], now: Instant) -> Vec<Uuid> {
+        // A broken network is then more likely than the end of these hosts. Their hour starts again afterwards.
+        let failed = hosts.iter().filter(|host| host.status == Some(Status::Failed)).count();
+        let are_many_failed = failed >= MANY && 100 * failed > MANY_PERCENT * hosts.len();
+
+        let (before, mut gone) = (std::mem::take(&mut self.0), Vec::new());
+        for host in hosts.iter().filter(|host| host.is_ephemeral) {
+            let has_left = match host.status {
+                Some(Status::Alive | Status::Leaving) => continue,
+                Some(Status::Failed) | None if are_many_failed => continue,
+                Some(Status::Failed) | None => false,
+                Some(Status::Left) => true,
+            };
+            let known = before.get(&host.accessor).filter(|(had_left, _)| *had_left == has_left);
+            let since = known.map_or(now, |(_, since)| *since);
+            self.0.insert(host.accessor, (has_left, since));
+            if now >= since + if has_left { LEFT_TIME } else { FAILED_TIME } {
+                gone.push(host.accessor);
+            }
+        }
+        gone
+    }
+}

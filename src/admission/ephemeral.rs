@@ -1,0 +1,74 @@
+//! Removes the ephemeral hosts that are gone. The leader of their datacenter sends the request with which a host leaves.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::sleep;
+
+use crate::{
+    admit::{Admissions, AnswerError},
+    context::Context,
+    decide::ephemeral::{Absences, Sighting},
+};
+use lictor_catalog::{Catalog, Secret, Subscribe, Text, fold_key};
+use lictor_cluster::{Server, now};
+use lictor_io::supervisor::{Kind, Work};
+use lictor_rpc::{HostAction, HostRequest, HostResponse};
+
+const REMOVE: Work = Work {
+    kind: Kind::Other,
+    failure: "the leader cannot remove the ephemeral hosts that are gone",
+    advice: "check that the primary datacenter has a leader, and that its servers have lictor 0.2.0",
+};
+/// Interval at which the leader looks at the hosts.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of removals at the same time.
+const REMOVALS_MAX: usize = 16;
+
+/// Removes hosts while this server leads. Never returns.
+pub async fn remove_when_gone(context: Arc<Context>, server: Arc<Server>) {
+    let admissions = Admissions::new(context.clone(), server.clone());
+    let (job, mut absences) = (context.cluster.supervisor().job(&REMOVE), Absences::default());
+    loop {
+        sleep(INTERVAL).await;
+        // A follower may be the one that is cut off, so only the time as the leader counts.
+        let gone: Vec<(Text, Secret)> = {
+            let catalog = server.raft().catalog();
+            let hosts = if server.raft().is_leader() { sightings(&context, &catalog) } else { Vec::new() };
+            let tokens = absences.follow(&hosts, now()).into_iter().filter_map(|id| catalog.token(id));
+            tokens
+                .filter_map(|token| Some((token.host.as_ref()?.node.clone(), token.secret.clone())))
+                .collect()
+        };
+        let removals = stream::iter(gone).map(Ok).try_for_each_concurrent(REMOVALS_MAX, |(node, token)| {
+            remove(&context, &admissions, node, token)
+        });
+        job.report(&removals.await);
+    }
+}
+
+fn sightings(context: &Context, catalog: &Catalog) -> Vec<Sighting> {
+    let members = context.cluster.members().borrow().clone();
+    let hosts = catalog.hosts(context.datacenter()).map(|(token, host)| Sighting {
+        accessor: token.accessor,
+        is_ephemeral: host.is_ephemeral,
+        status: members.get(&fold_key(&host.node)).map(|member| member.status),
+    });
+    hosts.collect()
+}
+
+async fn remove(
+    context: &Context,
+    admissions: &Admissions,
+    node: Text,
+    token: Secret,
+) -> Result<(), AnswerError> {
+    let request = HostRequest { action: HostAction::Leave { token }, origin: None, id: None };
+    match admissions.answer(request, context.cluster.identity().advertise).await? {
+        HostResponse::Withdrawn => {
+            tracing::info!(%node, "removed an ephemeral host");
+            Ok(())
+        }
+        _ => Err(AnswerError::Relay("the primary datacenter has not confirmed the removal".into())),
+    }
+}

@@ -1,0 +1,113 @@
+//! `/v1/acl/hosts` and `/v1/acl/host`, which Consul does not have: they list the invited hosts, change and remove them.
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use hyper::Method;
+
+use super::{
+    encode,
+    invitation::{primary_catalog, write},
+    shared::authorization,
+};
+use crate::http::{
+    request::Call,
+    response::{HttpError, Json, Outcome, Reply},
+};
+use lictor_admission::decide::{
+    remove::{end_host, end_hosts, end_invitations},
+    services::{ChangeError, HostBody},
+};
+use lictor_catalog::{HostIdentity, HostWrite, fold_key};
+
+/// Lists the hosts of this datacenter, with what gossip knows of them.
+pub async fn list(call: Call) -> Outcome {
+    authorization(&call)?;
+    let server = call.api.cluster.require_server()?;
+    let (catalog, members) =
+        (call.api.cluster.read_source().catalog(), call.api.cluster.members().borrow().clone());
+    let fields = |json: &mut Json, host: &HostIdentity| {
+        let member = members.get(&fold_key(&host.node));
+        json.key("Node").text(&host.node);
+        json.key("Datacenter").text(&host.datacenter);
+        json.key("Role").text(if host.is_server { "server" } else { "client" });
+        json.key("Ephemeral").flag(host.is_ephemeral);
+        json.key("Services").texts(&host.services);
+        json.key("Version").text(member.map_or("", |member| member.tag_or_empty("lictor")));
+        json.key("Status").text(&member.map_or_else(|| "unknown".into(), |member| member.status.to_string()));
+        match server.last_contact(&host.node) {
+            Some(nanos) => json.key("LastContact").text(&encode::time(nanos / 1_000_000_000 * 1_000_000_000)),
+            None => json.key("LastContact").null(),
+        }
+    };
+    Ok(Reply::json(|json| {
+        json.list(|json| {
+            catalog.hosts(call.api.datacenter()).for_each(|(_, host)| json.object(|json| fields(json, host)))
+        })
+    }))
+}
+
+pub async fn handle(call: Call) -> Outcome {
+    let catalog = primary_catalog(&call)?;
+    let (datacenter, node) =
+        call.rest.split_once('/').ok_or_else(|| HttpError::bad("expected DATACENTER/NODE"))?;
+    if call.method == Method::DELETE {
+        return if node == "*" {
+            remove_datacenter(&call, datacenter).await
+        } else {
+            remove(&call, datacenter, node).await
+        };
+    }
+    let body: HostBody = call
+        .optional_body()
+        .and_then(|body| body.decode())
+        .map_err(|error| HttpError::bad(error.to_string()))?;
+    let change =
+        body.write(&catalog, authorization(&call)?.token(), call.api.datacenter(), (datacenter, node))?;
+    write(&call, change).await?;
+    Ok(Reply::flag(true))
+}
+
+/// Ends the tokens and the certificate of a host. The response says whether it has joined with an invitation. With the
+/// parameter `role`, the response for such a host is its role.
+async fn remove(call: &Call, datacenter: &str, node: &str) -> Outcome {
+    let catalog = primary_catalog(call)?;
+    let Some(removal) = end_host(&catalog, authorization(call)?.token(), datacenter, node)? else {
+        return Ok(Reply::flag(false));
+    };
+    let is_server =
+        catalog.host_tokens(datacenter, node).filter_map(|it| it.host.as_ref()).any(|it| it.is_server);
+    write(call, removal).await?;
+    Ok(match call.query.has("role") {
+        true => Reply::json(|json| json.text(if is_server { "server" } else { "client" })),
+        false => Reply::flag(true),
+    })
+}
+
+/// Ends the invitations and the hosts of another datacenter. The response has the number of these hosts.
+async fn remove_datacenter(call: &Call, datacenter: &str) -> Outcome {
+    /// Maximum number of writes at the same time.
+    const WRITES_MAX: usize = 64;
+    if datacenter.eq_ignore_ascii_case(call.api.datacenter()) {
+        return Err(HttpError::bad(format!(
+            "{datacenter} is the primary datacenter, so it cannot be removed"
+        )));
+    }
+    let write_all = |all: Vec<HostWrite>| {
+        stream::iter(all).map(Ok).try_for_each_concurrent(WRITES_MAX, |next| write(call, next))
+    };
+    let invitations = end_invitations(&*primary_catalog(call)?, authorization(call)?.token(), datacenter)?;
+    write_all(invitations).await?;
+    let hosts = end_hosts(&*primary_catalog(call)?, datacenter);
+    let count = hosts.len() as u64;
+    write_all(hosts).await?;
+    Ok(Reply::json(|json| json.number(count)))
+}
+
+impl From<ChangeError> for HttpError {
+    fn from(error: ChangeError) -> HttpError {
+        match error {
+            ChangeError::Denied(denied) => denied.into(),
+            ChangeError::UnknownHost { .. } => HttpError::missing(error.to_string()),
+            ChangeError::NoServices | ChangeError::InvalidName(_) => HttpError::bad(error.to_string()),
+        }
+    }
+}
