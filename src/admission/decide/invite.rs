@@ -72,8 +72,10 @@ pub enum InviteError {
     InvalidUses { found: u32, max: u32 },
     #[error("TTL: found {0:?}; expected a duration such as 24h")]
     InvalidTtl(String),
-    #[error("only client agents can be ephemeral, and only if the servers are from `lictor init`")]
-    NotEphemeral,
+    #[error("only client agents can be ephemeral")]
+    EphemeralServer,
+    #[error("ephemeral hosts need servers from `lictor init`")]
+    EphemeralWithFiles,
     #[error(transparent)]
     Denied(#[from] NeedsManagement),
     #[error(
@@ -162,10 +164,11 @@ impl Inviter<'_> {
             ServerCertificate::FromFiles if is_privileged => return Err(InviteError::OnlyClientAgents),
             ServerCertificate::FromFiles | ServerCertificate::Invited => {}
         }
-        if invitation.is_ephemeral
-            && (*role != HostRole::Client || self.certificate != ServerCertificate::Invited)
-        {
-            return Err(InviteError::NotEphemeral);
+        if invitation.is_ephemeral && *role != HostRole::Client {
+            return Err(InviteError::EphemeralServer);
+        }
+        if invitation.is_ephemeral && self.certificate == ServerCertificate::FromFiles {
+            return Err(InviteError::EphemeralWithFiles);
         }
 
         let exists = is_here || self.catalog.has_invited_server(datacenter) || (self.reaches)(datacenter);

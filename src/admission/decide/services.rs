@@ -18,7 +18,9 @@ pub enum ChangeError {
     /// The name of a service is invalid, or there are too many.
     #[error("{0}")]
     InvalidName(String),
-    #[error("{datacenter:?} has no invited host {node:?}; `lictor hosts` lists them")]
+    #[error(
+        "{datacenter:?} has no invited host {node:?}; `lictor hosts` lists them, and -datacenter selects another datacenter"
+    )]
     UnknownHost { datacenter: String, node: String },
     #[error(transparent)]
     Denied(#[from] NeedsManagement),

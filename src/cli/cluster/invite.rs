@@ -1,11 +1,13 @@
 //! `lictor invite`: creates, lists and revokes the invitations with which hosts join.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{
-    client::{Client, Request},
+    client::{Client, Request, if_found},
     failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, count, print, table, value_text},
 };
@@ -87,15 +89,10 @@ pub async fn invite(client: Client, flags: Invite) -> Outcome {
     let mut body = json!({"Role": role, "Datacenter": datacenter, "Uses": flags.uses, "TTL": flags.ttl, "Services": services});
     let what = "Error creating the invitation";
     if flags.ephemeral {
-        // A leader of 0.1.0 would ignore the field. It lacks this route, too.
-        let replication: Value = client.read(Request::get("/v1/acl/replication")).await.context(what)?;
-        for name in
-            [value_text(&replication["SourceDatacenter"]), datacenter].iter().filter(|_| role == "client")
-        {
-            let found = client.find(Request::get("/v1/acl/hosts").with("dc", name)).await.context(what)?;
-            found.ok_or_else(|| {
-                Failure::new("-ephemeral needs lictor 0.2.0 on this agent and on the servers")
-            })?;
+        // A leader of 0.1.0 would never remove these hosts. It lacks this route, too.
+        let probe = Request::get("/v1/acl/hosts").with("dc", &datacenter);
+        if matches!(if_found(client.ok(probe).await), Ok(None)) {
+            return Err(Failure::new("-ephemeral needs lictor 0.2.0 on this agent and on the servers"));
         }
         body["Ephemeral"] = true.into();
     }
@@ -104,9 +101,11 @@ pub async fn invite(client: Client, flags: Invite) -> Outcome {
     response.print(&flags.output, what, |created: Invitation| print(describe(&created)))
 }
 
-/// Splits the value of `-services`.
-pub fn service_names(flag: &str) -> Vec<&str> {
-    flag.split(',').map(str::trim).filter(|name| !name.is_empty()).collect()
+/// Splits the value of `-services` into different names, in lower case.
+pub fn service_names(flag: &str) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let names = flag.split(',').map(|name| name.trim().to_lowercase());
+    names.filter(|name| !name.is_empty() && seen.insert(name.clone())).collect()
 }
 
 /// Describes what a host with these services may register.

@@ -80,9 +80,10 @@ fn services_of_a_host_are_changed() {
     oak.run(&["snapshot", "save", &admin, &backup]).success();
 
     let writer = format!("-token={}", oak.token_with(r#"acl = "write""#));
+    oak.run(&["hosts", &writer, "-services=*", "ash"]).success();
     for (words, reason) in [
         (&["-services=db"][..], "expected the name of a host"),
-        (&["-services=db", "fen"], "found no invited host"),
+        (&["-services=db", "fen"], "has no invited host"),
         (&["-services=consul", "ash"], "that of the servers"),
         (&[&writer, "-services=db", "oak"], "global-management"),
         (&[&writer, "-services=db", "-datacenter=dc2", "fen"], "global-management"),
@@ -93,12 +94,18 @@ fn services_of_a_host_are_changed() {
     for (server, host, datacenter) in [(&far, &fen, "-datacenter=dc2"), (&oak, &ash, "-datacenter=dc1")] {
         server.wait_for_name(WEB, &[server, host]);
         let change = |services| oak.run(&["hosts", datacenter, "-services", services, host.name]).success();
-        assert!(!change("w*").contains("Deregistered"));
-        assert!(change("db").ends_with(&format!("configuration of {}: web\n", host.name)));
+        assert!(change("db,DB").contains("may now register the services db."));
+        sleep(150);
+        server.wait_for_name(WEB, &[server, host]);
+
+        host.folder.write("web.hcl", r#"service { name = "web" port = 80 check { ttl = "1h" } }"#);
+        host.run(&["reload"]).success();
         server.wait_for_name(WEB, &[server]);
-        host.wait_for_problem(&["web"]);
+        host.folder.write("web.hcl", r#"service { name = "web" port = 80 }"#);
+        host.run(&["reload"]).success();
         sleep(150);
         server.wait_for_name(WEB, &[server]);
+        host.wait_for_problem(&["web"]);
         change("db,Web");
         sleep(120);
         server.wait_for_name(WEB, &[server, host]);

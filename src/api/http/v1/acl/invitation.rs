@@ -98,7 +98,8 @@ impl From<InviteError> for HttpError {
             | InviteError::DotInDatacenter(_)
             | InviteError::InvalidUses { .. }
             | InviteError::InvalidTtl(_)
-            | InviteError::NotEphemeral
+            | InviteError::EphemeralServer
+            | InviteError::EphemeralWithFiles
             | InviteError::NoTls
             | InviteError::OnlyClientAgents
             | InviteError::DatacenterExists(_) => HttpError::bad(error.to_string()),
