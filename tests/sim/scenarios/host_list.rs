@@ -98,7 +98,7 @@ fn services_of_a_host_are_changed() {
         sleep(150);
         server.wait_for_name(WEB, &[server, host]);
 
-        host.folder.write("web.hcl", r#"service { name = "web" port = 80 check { ttl = "1h" } }"#);
+        host.folder.write("web.hcl", r#"service { name = "web" port = 80 check { ttl = "5s" } }"#);
         host.run(&["reload"]).success();
         server.wait_for_name(WEB, &[server]);
         host.folder.write("web.hcl", r#"service { name = "web" port = 80 }"#);
