@@ -1,4 +1,4 @@
-//! Removes the ephemeral hosts that are gone. The leader of their datacenter sends the request with which a host leaves.
+//! Removes the ephemeral hosts that are gone. The leader of their datacenter sends `HostAction::Leave` on their behalf.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,7 +31,7 @@ pub async fn remove_when_gone(context: Arc<Context>, server: Arc<Server>) {
     let (job, mut absences) = (context.cluster.supervisor().job(&REMOVE), Absences::default());
     loop {
         sleep(INTERVAL).await;
-        // A follower may be the one that is cut off, so only the time as the leader counts.
+        // A follower may be the one that is cut off, so the timers run only while this server leads.
         let gone: Vec<(Text, Secret)> = {
             let catalog = server.raft().catalog();
             let hosts = if server.raft().is_leader() { sightings(&context, &catalog) } else { Vec::new() };

@@ -13,7 +13,7 @@ use lictor_gossip::Status;
 const FAILED_TIME: Duration = Duration::from_secs(60 * 60);
 /// Time after which the leader removes an ephemeral host that has left. A running host refutes a false leave before that.
 const LEFT_TIME: Duration = Duration::from_secs(15);
-/// Many hosts have failed together if they are at least this number, and more than this share of all hosts.
+/// Removals of failed hosts pause while at least `MANY` hosts have failed, and more than `MANY_PERCENT` of all hosts.
 const MANY: usize = 3;
 const MANY_PERCENT: usize = 30;
 
@@ -26,14 +26,14 @@ pub struct Sighting {
     pub status: Option<Status>,
 }
 
-/// The ephemeral hosts that are away, each with whether it has left, and the time since which that holds.
+/// The ephemeral hosts that are not alive, by accessor ID. Each has whether it has left rather than failed, and since when.
 #[derive(Default)]
 pub struct Absences(BTreeMap<Uuid, (bool, Instant)>);
 
 impl Absences {
-    /// Follows all hosts of a datacenter. Returns the accessor IDs of those that must be removed.
+    /// Records the current state of all hosts of a datacenter. Returns the accessor IDs of those that must be removed.
     pub fn follow(&mut self, hosts: &[Sighting], now: Instant) -> Vec<Uuid> {
-        // A broken network is then more likely than the end of these hosts. Their hour starts again afterwards.
+        // If many hosts fail together, the network is probably broken. Their timers start again after that.
         let failed = hosts.iter().filter(|host| host.status == Some(Status::Failed)).count();
         let are_many_failed = failed >= MANY && 100 * failed > MANY_PERCENT * hosts.len();
 

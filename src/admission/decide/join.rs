@@ -74,7 +74,7 @@ pub enum WithdrawError {
 
 /// Time after its join in which a host can give its use of the invitation back.
 const WITHDRAWAL_TIME: Duration = Duration::from_secs(10 * 60);
-/// Time for which the token of a removed ephemeral host blocks its certificate. That has expired a day earlier.
+/// Time for which the token of a removed ephemeral host blocks its certificate: a day longer than a certificate is valid.
 const BLOCKING_NANOS: u64 = (HOST_CERTIFICATE_SECS as u64 + 24 * 60 * 60) * 1_000_000_000;
 
 impl Situation<'_> {

@@ -84,8 +84,8 @@ impl HostIdentity {
         *name != *RESERVED && (is_sidecar || self.services.iter().any(matches))
     }
 
-    /// Returns whether the host has this name without a wildcard, as the mesh needs it.
-    pub fn lists(&self, name: &str) -> bool {
+    /// Returns whether the services of the host have this name without a wildcard.
+    pub(super) fn lists(&self, name: &str) -> bool {
         !name.ends_with('*') && self.services.iter().any(|own| own.eq_ignore_ascii_case(name))
     }
 }

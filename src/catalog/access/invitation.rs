@@ -208,7 +208,7 @@ impl Catalog {
     }
 
     /// Gives a restored catalog the hosts of `current` with their authority. A restore must neither lock out the hosts that
-    /// have joined since the snapshot, nor bring removed ones or former services back.
+    /// have joined since the snapshot, nor undo a removal or a change of allowed services.
     pub(crate) fn keep_hosts(&mut self, current: &Catalog) {
         if current.agents_authority().is_none() {
             return;

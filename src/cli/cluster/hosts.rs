@@ -120,7 +120,7 @@ async fn change(client: &Client, datacenter: &str, node: &str, services: &str) -
     let request = Request::put(format!("/v1/acl/host/{datacenter}/{node}"));
     let response = client.ok(request.body(json!({"Services": names}).to_string())).await;
     if let Err(error) = response {
-        // The route of 0.1.0 has only the method DELETE, and it lacks the list.
+        // 0.1.0 rejects this method with an unclear error. It is recognized by its 404 for the list of hosts.
         let is_old = matches!(if_found(client.ok(request_for_hosts(datacenter)).await), Ok(None));
         let reason = if is_old { NEEDS_UPGRADE.into() } else { error.to_string() };
         return Err(Failure::new(format!("Error changing the host: {reason}")));

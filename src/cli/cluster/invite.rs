@@ -89,7 +89,7 @@ pub async fn invite(client: Client, flags: Invite) -> Outcome {
     let mut body = json!({"Role": role, "Datacenter": datacenter, "Uses": flags.uses, "TTL": flags.ttl, "Services": services});
     let what = "Error creating the invitation";
     if flags.ephemeral {
-        // A leader of 0.1.0 would never remove these hosts. It lacks this route, too.
+        // A leader of 0.1.0 would never remove these hosts. It returns 404 for this route.
         let probe = Request::get("/v1/acl/hosts").with("dc", &datacenter);
         if matches!(if_found(client.ok(probe).await), Ok(None)) {
             return Err(Failure::new("-ephemeral needs lictor 0.2.0 on this agent and on the servers"));
@@ -101,7 +101,7 @@ pub async fn invite(client: Client, flags: Invite) -> Outcome {
     response.print(&flags.output, what, |created: Invitation| print(describe(&created)))
 }
 
-/// Splits the value of `-services` into different names, in lower case.
+/// Splits the value of `-services` into names in lower case, without duplicates.
 pub fn service_names(flag: &str) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let names = flag.split(',').map(|name| name.trim().to_lowercase());

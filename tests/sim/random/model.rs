@@ -69,7 +69,7 @@ pub struct Model {
     missed: BTreeSet<usize>,
     /// When each agent has started last.
     starts: Vec<u64>,
-    /// The agents that have been hampered since their last start. The list of members may not have reached them.
+    /// The agents that have lacked descriptors or lost large packets since their last start. They may lack the list of members.
     uninformed: BTreeSet<usize>,
 }
 

@@ -7,7 +7,7 @@ use uuid::Uuid;
 use crate::decide::ephemeral::{Absences, Sighting};
 use lictor_gossip::Status;
 
-/// Each letter is a host that is alive, failed, left or no member. Capitals are ephemeral.
+/// Each letter is a host that is alive, failed, left or not a member. Capitals are ephemeral.
 fn sightings(letters: &str) -> Vec<Sighting> {
     let sighting = |(at, letter): (usize, char)| Sighting {
         accessor: Uuid::from_u128(at as u128),
@@ -24,7 +24,7 @@ fn sightings(letters: &str) -> Vec<Sighting> {
 
 #[test]
 fn host_is_removed_after_a_lasting_absence_unless_many_have_failed() {
-    // Each step has a second, the hosts, and the places of those that are removed.
+    // Each step has the time in seconds, the hosts, and the indexes of those that are removed.
     type Step = (u64, &'static str, &'static [u128]);
     let cases: &[&[Step]] = &[
         &[(0, "AFLNfln", &[]), (14, "AFLNfln", &[]), (15, "AFLNfln", &[2]), (3600, "AFLNfln", &[1, 2, 3])],
