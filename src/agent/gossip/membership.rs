@@ -192,11 +192,12 @@ pub async fn run_gossip(
 ) {
     let rest = async {
         tokio::join!(
+            // It subscribes before this server can announce that it leads.
+            membership.process_events(&cluster, &registrations),
             membership.announce_leader(&cluster),
             membership.announce_datacenter(&cluster),
             membership.join(&settings.joining, &cluster, &stop),
             membership.send_coordinates(&cluster, &http_settings, settings.coordinate_interval),
-            membership.process_events(&cluster, &registrations),
             log_changes(
                 &membership.pool,
                 &membership.identity.node_name,
