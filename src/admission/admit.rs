@@ -24,8 +24,8 @@ use crate::{
     },
 };
 use lictor_catalog::{
-    Command, HostWrite, Invitation, Refusal, Secret, Subscribe, Table, Target, Text, Watcher,
-    acl::DefaultPolicy,
+    COMMAND_VERSION, Command, HostWrite, Invitation, Refusal, Secret, Subscribe, Table, Target, Text,
+    Watcher, acl::DefaultPolicy,
 };
 use lictor_cluster::{Consistency, Place, Sender, Server, WriteError, now, unix_nanos};
 use lictor_gossip::PoolEnded;
@@ -34,8 +34,8 @@ use lictor_rpc::{HostAction, HostOrigin, HostRequest, HostResponse, Joined, Requ
 
 /// Answers the requests of invited hosts.
 pub struct Admissions {
-    context: Arc<Context>,
-    server: Arc<Server>,
+    pub(crate) context: Arc<Context>,
+    pub(crate) server: Arc<Server>,
     attempts: Mutex<Attempts>,
 }
 
@@ -78,6 +78,9 @@ impl Admissions {
         let HostRequest { action, origin, id } = request;
         let is_from_host = origin.is_none();
         let origin = origin.unwrap_or_else(|| self.origin(&action, from));
+        if let HostAction::Secrets(request) = &action {
+            return self.answer_secrets(request, origin, is_from_host, id).await;
+        }
         let address = origin.address;
 
         // Each server on the way to the leader limits the refused joins of an address.
@@ -102,7 +105,7 @@ impl Admissions {
                 lock(&self.attempts).count_refusal(address, now());
             }
             (HostResponse::Joined(joined), _) if is_from_host => {
-                self.wait_for_token(&new_token.unwrap_or_default()).await;
+                let _is_repeated_by_the_agent = self.wait_for_token(&new_token.unwrap_or_default()).await;
                 self.complete(joined).await?;
             }
             (HostResponse::Withdrawn, Some(node)) => self.remove_node(node).await,
@@ -133,20 +136,32 @@ impl Admissions {
         origin: HostOrigin,
         id: Option<RequestId>,
     ) -> Result<HostResponse, AnswerError> {
-        // The request is not held while there is no leader, because the host repeats it with each server.
-        let cluster = &self.context.cluster;
-        let (position, leader) = match self.context.is_in_primary() {
+        match self.position().0.executes(&action, &self.server.raft().catalog()) {
+            true => self.execute(action, origin).await,
+            false => self.relay(action, origin, id).await,
+        }
+    }
+
+    /// Returns the position of this server, and on a follower the leader's address. A request is not held while there is no
+    /// leader, because the host repeats it with each server.
+    pub(crate) fn position(&self) -> (Position, Option<SocketAddr>) {
+        match self.context.is_in_primary() {
             false => (Position::Secondary, None),
-            true => match cluster.place(Consistency::Leader, Sender::Client) {
+            true => match self.context.cluster.place(Consistency::Leader, Sender::Client) {
                 Some(Place::Here) => (Position::Leader, None),
                 Some(Place::Leader { address, .. }) => (Position::Follower, Some(address)),
                 Some(Place::AnyServer) | None => (Position::Follower, None),
             },
-        };
-        if position.executes(&action, &self.server.raft().catalog()) {
-            return self.execute(action, origin).await;
         }
+    }
 
+    pub(crate) async fn relay(
+        &self,
+        action: HostAction,
+        origin: HostOrigin,
+        id: Option<RequestId>,
+    ) -> Result<HostResponse, AnswerError> {
+        let (cluster, (position, leader)) = (&self.context.cluster, self.position());
         let client = self.context.signers()?;
         // A former leader may have had the address of this server.
         let own = SocketAddr::from((cluster.identity().advertise, cluster.identity().server_port));
@@ -172,14 +187,23 @@ impl Admissions {
             HostAction::Sign { token, request, node, is_server } => {
                 Ok(self.sign(Claim { token: &token, node: &node, is_server }, &request))
             }
-            HostAction::Join { invitation, node, token } => {
+            HostAction::Join { invitation, node, token, agent } => {
+                let raft = self.server.raft();
+                let is_upgraded = raft.command_version() == COMMAND_VERSION || raft.catalog().has_host_keys();
+                let stores_keys = self.context.keeper.is_some() && is_upgraded;
                 self.join(Candidate {
                     invitation: Invitation::id_of(invitation),
                     node,
                     secret: token,
                     origin,
+                    agent: agent.filter(|_| stores_keys),
                 })
                 .await
+            }
+            HostAction::Withdraw { token } | HostAction::Leave { token }
+                if join::is_exposed(&self.server.raft().catalog(), &token) =>
+            {
+                Ok(HostResponse::Deferred("a rotation is replacing the token of this host; try again".into()))
             }
             HostAction::Withdraw { token } => self.withdraw(&token).await,
             HostAction::Standing { token, node_id, address, is_copy } => {
@@ -203,6 +227,8 @@ impl Admissions {
                 }
                 Ok(HostResponse::Standing(standing))
             }
+            HostAction::Secrets(request) => self.answer_secrets(&request, origin, false, None).await,
+            HostAction::Keyring(change) => self.change_keys(&change).await,
             HostAction::RemovedServers => {
                 let catalog = self.server.raft().catalog();
                 Ok(HostResponse::RemovedServers(removed_servers(&catalog, self.context.datacenter())))
@@ -273,7 +299,8 @@ impl Admissions {
     }
 
     /// Waits a moment until this server has a token. Another datacenter must copy it before the new agent can use it.
-    async fn wait_for_token(&self, token: &Secret) {
+    /// Returns whether it has arrived.
+    pub(crate) async fn wait_for_token(&self, token: &Secret) -> bool {
         let raft = self.server.raft();
         let mut watcher = Watcher::new(raft, vec![Table::AclTokens.topic()]);
         let arrived = async {
@@ -281,7 +308,7 @@ impl Admissions {
                 watcher.changed().await;
             }
         };
-        let _is_repeated_by_the_agent = timeout(RELAY_WAIT, arrived).await;
+        timeout(RELAY_WAIT, arrived).await.is_ok()
     }
 
     /// Adds the gossip key, the settings and the server addresses of this datacenter.
@@ -302,13 +329,13 @@ impl Admissions {
 }
 
 /// Writes to the catalog if this server leads.
-async fn propose(server: &Server, write: HostWrite) -> Result<(), AnswerError> {
+pub(crate) async fn propose(server: &Server, write: HostWrite) -> Result<(), AnswerError> {
     let reply = server.propose_as_leader(Command::Host(write.into())).await?;
     reply?;
     Ok(())
 }
 
 /// Returns the time in nanoseconds since 1970. With an invalid clock, every time limit counts as passed.
-fn now_or_latest() -> u64 {
+pub(crate) fn now_or_latest() -> u64 {
     unix_nanos().unwrap_or(u64::MAX)
 }

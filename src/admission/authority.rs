@@ -6,13 +6,19 @@ use rcgen::{
 };
 use x509_parser::prelude::ASN1Time;
 
-use crate::decide::sign::{self, Claim, Permit, SignError};
-use lictor_catalog::{AgentsAuthority, Catalog, Secret};
-use lictor_cluster::pki::{
-    AuthorityKey, Issuer, KeyAndRequest, first_certificate, ia5, key_id, key_pem, new_key, parse_certificate,
-    pem, random_serial, request_pem, requested_key,
+use crate::decide::{
+    secrets::{key_in_pool, new_seed},
+    sign::{self, Claim, Permit, SignError},
 };
-use lictor_io::net::tls::HOST_URI;
+use lictor_catalog::{AgentsAuthority, Catalog, GossipKey, LockOut, Secret, SharedSecrets, Text};
+use lictor_cluster::pki::{
+    AuthorityKey, Issuer, first_certificate, ia5, key_id, key_pem, new_key, parse_certificate, pem,
+    random_serial, requested_key,
+};
+use lictor_io::{
+    net::tls::{HOST_URI, host_key_id},
+    random,
+};
 use lictor_rpc::ANY_SERVER;
 
 /// Time for which the certificate of an invited agent is valid. It is renewed after a third of this time.
@@ -31,9 +37,23 @@ pub fn create_agents_authority() -> Result<AgentsAuthority, String> {
     Ok(AgentsAuthority { certificate, key: Secret(key_pem(&key)?.into()), ..AgentsAuthority::default() })
 }
 
-pub(crate) fn create_host_request() -> Result<KeyAndRequest, String> {
-    let key = new_key()?;
-    Ok(KeyAndRequest { key: key_pem(&key)?, request: request_pem(&key, Vec::new())? })
+/// Returns the authority of a new primary datacenter, whose hosts get their gossip keys from the servers.
+pub fn create_first_authority(datacenter: &str) -> Result<AgentsAuthority, String> {
+    let key = GossipKey::Derived(new_seed(random::id));
+    let gossip_key = key_in_pool(&key, Some(datacenter));
+    let shared = SharedSecrets { gossip_keys: vec![key], ..SharedSecrets::default() };
+    Ok(AgentsAuthority { gossip_key, shared, ..create_agents_authority()? })
+}
+
+/// Returns the write of a rotation that ends the privileged tokens, and creates the new authority.
+pub fn create_lock_out(
+    management: Secret,
+    kept: Vec<Text>,
+    listed_index: u64,
+    now: u64,
+) -> Result<LockOut, String> {
+    let AgentsAuthority { certificate, key, .. } = create_agents_authority()?;
+    Ok(LockOut { certificate, key, management, seed: new_seed(random::id), kept, listed_index, now })
 }
 
 /// Signs the key in a request, if the catalog confirms what the host claims. The names in the request are ignored.
@@ -45,10 +65,16 @@ pub(crate) fn sign_host(
     now_secs: i64,
 ) -> Result<String, SignError> {
     let permit = sign::check(catalog, claim)?;
+    let key = host_key_id(requested_key(request).map_err(SignError::Certificate)?.der_bytes());
+    if permit.authority.shared.are_managed()
+        && permit.host.agent.as_ref().is_none_or(|agent| agent.key != key)
+    {
+        return Err(SignError::OtherKey);
+    }
     issue(permit, request, domain, now_secs).map_err(SignError::Certificate)
 }
 
-fn issue(permit: Permit, request: &str, domain: &str, now_secs: i64) -> Result<String, String> {
+pub(crate) fn issue(permit: Permit, request: &str, domain: &str, now_secs: i64) -> Result<String, String> {
     let Permit { authority, accessor, host } = permit;
     let key = requested_key(request)?;
     let mut params = params(&host.node, &key, now_secs + HOST_CERTIFICATE_SECS)?;

@@ -52,7 +52,7 @@ pub async fn send(line: &InvitationLine, action: HostAction) -> Result<(HostResp
                 }
                 Ok(_) => {
                     has_false_server = true;
-                    "it has another authority than the invitation, so the secret was not sent to it".into()
+                    "it has another authority than the invitation, so the secret was not sent to it; `lictor rotate` ends all invitations".into()
                 }
                 Err(error) => error,
             };

@@ -2,7 +2,8 @@
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
-use lictor_catalog::{Secret, Text};
+use crate::secrets::Keeper;
+use lictor_catalog::{Rotation, Secret, Text};
 use lictor_cluster::{Cluster, DatacenterError};
 use lictor_gossip::{Operation, Pool, PoolEnded};
 use lictor_io::net::tls::Tls;
@@ -19,6 +20,8 @@ pub struct Context {
     /// `None` if the agent stores nothing.
     pub data_dir: Option<PathBuf>,
     pub settings: Arc<dyn Settings>,
+    /// `None` unless this agent was invited.
+    pub keeper: Option<Arc<Keeper>>,
 }
 
 /// The settings of the agent that a reload can replace.
@@ -27,6 +30,9 @@ pub trait Settings: Send + Sync {
     fn domain(&self) -> String;
     /// Returns the maximum size of a snapshot that is restored.
     fn archive_bytes_max(&self) -> u64;
+
+    /// Returns whether a service of this agent still has a leaf of a root that a rotation replaces.
+    fn has_former_leaf(&self, rotation: &Rotation) -> bool;
 }
 
 /// Error if a server of another datacenter has no way to the primary one.

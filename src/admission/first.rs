@@ -56,6 +56,7 @@ pub async fn run(context: Arc<Context>, server: Arc<Server>, seed: Option<Seed>,
             continue;
         };
         if server.raft().is_leader()
+            && context.is_in_primary()
             && let Ok(key) = context.gossip_key().await
             && key != stored
         {
@@ -83,7 +84,8 @@ async fn create(context: &Context, server: &Server, seed: &Seed, data_dir: &Path
         propose(server, HostWrite::CreateAuthority(authority.clone())).await?;
         let (identity, secret) = (context.cluster.identity(), context.cluster.tokens().own());
         let (node, now) = (identity.node_name.clone(), unix_nanos().unwrap_or(0));
-        let host = NewHost { node, accessor: random::id(), secret, replication: None, now };
+        let agent = context.keeper.as_ref().map(|keeper| keeper.agent());
+        let host = NewHost { node, accessor: random::id(), secret, replication: None, now, agent };
         propose(server, HostWrite::First { datacenter: identity.datacenter.clone(), host }).await?;
         // The requests of this agent were refused without its token.
         context.cluster.tokens().notify();

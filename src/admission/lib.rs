@@ -5,6 +5,7 @@
 //! lictor init ─client─> Admissions ─> decide::join ─> catalog
 //! agent ─certificate──> Admissions ─> decide::sign ─> authority
 //! agent ─standing─────> Admissions ─> decide::standing
+//! agent ─secrets──────> Admissions ─> decide::secrets
 //! ephemeral ─────────> Admissions ─> decide::join ─> catalog
 //! lictor remove ─HTTP─> decide::remove ─> catalog ─> removed_servers ─> client agents
 //! ```
@@ -24,6 +25,7 @@ mod ephemeral;
 mod first;
 mod line;
 mod removed_servers;
+pub mod secrets;
 mod seed;
 pub mod standing;
 mod tasks;

@@ -41,7 +41,7 @@ pub struct RefusedCopy {
 /// Name of the file with a [`RefusedCopy`] in the data directory.
 pub const COPY_FILE: &str = "refused-copy.json";
 /// Name of the file in the data directory with the last known servers. Those in `retry_join` may have moved long ago.
-const SERVERS_FILE: &str = "servers.json";
+pub const SERVERS_FILE: &str = "servers.json";
 /// Time limit for the response of a server. It may have to ping another agent.
 const SERVER_WAIT: Duration = Duration::from_secs(4);
 /// Pauses between the requests of an agent that the others do not accept.
@@ -83,7 +83,10 @@ pub async fn wait_for_objection(context: Arc<Context>, joins: Vec<JoinAddress>) 
             is_copy: false,
         };
         match ask(cluster.rpc().connector(), &servers, action).await {
-            Some(Standing::Removed) => return Objection::Removed,
+            Some(Standing::Removed) => {
+                context.keeper.iter().for_each(|keeper| keeper.removed.cancel());
+                return Objection::Removed;
+            }
             Some(Standing::Copy { original }) => return Objection::Copy(RefusedCopy { original, servers }),
             Some(Standing::Good) if pool.ended().borrow().as_ref().is_some_and(is_conflict) => {
                 return Objection::LostGossip;
@@ -99,6 +102,14 @@ pub async fn wait_for_objection(context: Arc<Context>, joins: Vec<JoinAddress>) 
 pub fn stored_servers(data_dir: &Path) -> BTreeSet<SocketAddr> {
     let bytes = atomic_file::read(&data_dir.join(SERVERS_FILE)).ok().flatten();
     bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
+
+/// Stores the servers of an invitation for the first start of an agent. They may have other ports than its own.
+pub fn store_first_servers(data_dir: &Path, servers: &[SocketAddr]) -> Result<(), String> {
+    atomic_file::write(
+        &data_dir.join(SERVERS_FILE),
+        &serde_json::to_vec(servers).map_err(|error| error.to_string())?,
+    )
 }
 
 /// Saves the current servers if one of them is not in `stored`.

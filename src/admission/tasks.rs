@@ -9,6 +9,7 @@ use crate::{
     certificate::{AutoEncrypt, Invited, follow_hosts, follow_roots, keep_valid},
     context::Context,
     ephemeral, first, removed_servers,
+    secrets::{self, Joins},
     seed::Seed,
 };
 use lictor_io::task::spawn_until;
@@ -17,6 +18,7 @@ use lictor_io::task::spawn_until;
 pub fn start(
     context: &Arc<Context>,
     seed: Option<Seed>,
+    joins: Joins,
     token_stored: CancellationToken,
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
@@ -45,10 +47,16 @@ pub fn start(
         }
         spawn_until(tasks, stop, keep_valid::<Invited>(context.clone()));
     }
+    if let Some(keeper) = &context.keeper {
+        spawn_until(tasks, stop, secrets::follow(context.clone(), keeper.clone(), joins));
+    }
     let Some(server) = context.cluster.server().filter(|_| context.cluster.acls().is_some()) else { return };
     spawn_until(tasks, stop, follow_hosts(server.raft().clone(), context.tls.clone()));
     if settings.is_invited {
         spawn_until(tasks, stop, first::run(context.clone(), server.clone(), seed, storing));
         spawn_until(tasks, stop, ephemeral::remove_when_gone(context.clone(), server.clone()));
+    }
+    if let Some(keeper) = &context.keeper {
+        spawn_until(tasks, stop, secrets::lead(context.clone(), keeper.clone(), server.clone()));
     }
 }

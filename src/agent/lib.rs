@@ -30,7 +30,10 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use gossip::{membership, wan};
-use lictor_admission::standing::Objection;
+use lictor_admission::{
+    secrets::{Joins, Keeper},
+    standing::Objection,
+};
 use lictor_api::audit::AuditLog;
 use lictor_catalog::Subscribe;
 use lictor_check::Runner;
@@ -96,13 +99,22 @@ impl Agent {
         }
         let state_dir = data_dir.filter(|_| !settings.in_memory);
         let (identity, seed) = read_seed(identity, &mut settings, state_dir)?;
+        let keeper = Keeper::open(&identity, &resources.tls, state_dir)?;
         let (membership, pool_task) =
-            membership::start(identity.clone(), &settings, state_dir, stop.clone())?;
+            membership::start(identity.clone(), &settings, state_dir, keeper.as_deref(), stop.clone())?;
         let (cluster, cluster_tasks) = open_cluster(&identity, &mut settings, &membership, state_dir).await?;
         configure_cluster(&cluster, &mut settings, data_dir).await;
+        keeper.iter().for_each(|keeper| keeper.apply_tokens(cluster.tokens()));
         let datacenter_id = cluster.raft().and_then(|raft| raft.catalog().datacenter_id());
-        let (wan, wan_task) =
-            wan::start(identity.clone(), &settings, state_dir, datacenter_id, stop.clone())?.unzip();
+        let (wan, wan_task) = wan::start(
+            identity.clone(),
+            &settings,
+            state_dir,
+            datacenter_id,
+            keeper.as_deref(),
+            stop.clone(),
+        )?
+        .unzip();
         let addresses = listeners.addresses(&settings);
         let Settings { mut reloadable, pool, wan_pool, .. } = settings;
         let (results, results_queue) = mpsc::channel(CHECK_RESULTS_MAX);
@@ -130,7 +142,8 @@ impl Agent {
         registrations.advertise(settings.tagged_addresses);
         registrations.set_locality(&reloadable.dns.locality);
         let mesh = Arc::new(Mesh::open(&cluster, state_dir, stop.clone()));
-        let shared = Arc::new(Shared {
+        let shared = Arc::new_cyclic(|this| Shared {
+            this: this.clone(),
             settings: LiveSettings::new(&reloadable, &addresses.dns),
             addresses,
             xds: Arc::new(Xds::new(cluster.clone(), registrations.clone(), mesh.clone(), stop.clone())),
@@ -142,6 +155,7 @@ impl Agent {
             membership,
             wan,
             tls: resources.tls,
+            keeper,
             metrics,
             audit,
             token_stored: CancellationToken::new(),
@@ -163,13 +177,14 @@ impl Agent {
         let sync = local::run(registrations.clone(), membership.leave_started.clone(), stop.clone());
         shared.spawn_with_token(sync, &mut tasks, &stop);
         shared.follow_standing(&pool, &mut tasks, &stop);
+        let joins = Joins { lan: pool.joining.addresses.clone(), wan: wan_pool.joining.addresses.clone() };
         shared.run_pools((pool, pool_task), (wan_pool, wan_task), &agent_tls, &mut tasks, &stop);
         shared.report_problems(&mut tasks, &stop);
         shared.watch_host(&identity, &agent_tls, &mut tasks, &stop);
         shared.follow_sources(settings.containers, &mut tasks, &stop);
         shared.make_backups(settings.free_bytes_min, &mut tasks, &stop);
         let admission = shared.admission_context();
-        lictor_admission::start(&admission, seed, shared.token_stored.clone(), &mut tasks, &stop);
+        lictor_admission::start(&admission, seed, joins, shared.token_stored.clone(), &mut tasks, &stop);
         shared.send_metrics(reloadable.telemetry, &mut tasks, &stop);
         let audit_task = shared.start_audit_log(audit_file);
         let rpc = listeners.rpc.map(|server| server.with_tls(agent_tls));

@@ -3,7 +3,7 @@
 use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use arc_swap::ArcSwap;
@@ -18,8 +18,12 @@ use super::{
     host::{interfaces, resolv_conf::HostRecursors},
     resources::ReadConfig,
 };
-use lictor_admission::standing::{Objection, RefusedCopy};
+use lictor_admission::{
+    secrets::Keeper,
+    standing::{Objection, RefusedCopy},
+};
 use lictor_api::{audit::AuditLog, http};
+use lictor_catalog::Rotation;
 use lictor_check as check;
 use lictor_cluster::{
     Cluster,
@@ -38,6 +42,7 @@ use lictor_sources::kubernetes;
 
 /// The parts of a running agent that its tasks share.
 pub struct Shared {
+    pub this: Weak<Shared>,
     pub cluster: Arc<Cluster>,
     pub registrations: Arc<Registrations>,
     pub mesh: Arc<Mesh>,
@@ -48,6 +53,8 @@ pub struct Shared {
     pub settings: LiveSettings,
     pub addresses: Addresses,
     pub tls: Arc<Tls>,
+    /// The key and the secrets of this host. `None` unless it was invited.
+    pub keeper: Option<Arc<Keeper>>,
     pub metrics: Metrics,
     pub audit: Arc<AuditLog>,
     /// Cancelled once the servers can know the token of this agent. The first server of `lictor init` has to store it.
@@ -147,6 +154,10 @@ impl lictor_admission::Settings for Shared {
     fn archive_bytes_max(&self) -> u64 {
         self.settings.http.load().limits.archive_bytes_max
     }
+
+    fn has_former_leaf(&self, rotation: &Rotation) -> bool {
+        self.mesh.has_former_leaf(rotation)
+    }
 }
 
 impl Shared {
@@ -159,6 +170,7 @@ impl Shared {
             wan_pool: self.wan.as_ref().map(|wan| wan.pool.clone()),
             data_dir: self.data_dir.clone(),
             settings: self.clone(),
+            keeper: self.keeper.clone(),
         })
     }
 

@@ -87,6 +87,7 @@ impl Shared {
     /// Starts the tasks that report the problems of this agent to the servers.
     pub(super) fn report_problems(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
         self.cluster.supervisor().include(self.membership.pool.supervisor());
+        self.wan.iter().for_each(|wan| self.cluster.supervisor().include(wan.pool.supervisor()));
         let own = self.clone();
         let of_mesh = move || own.mesh.problems(&own.cluster.identity().node_name, &own.registrations);
         spawn_until(tasks, stop, problems::report(self.cluster.clone(), of_mesh));

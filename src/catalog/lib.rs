@@ -62,6 +62,9 @@ pub use access::{
     AgentsAuthority, HOSTS_POLICY, HostIdentity, HostRole, HostWrite, Invitation, NewHost,
     UNKNOWN_INVITATION, check_host_name, host_services,
 };
+pub use access::{
+    GossipKey, HostAgent, KeyChange, LockOut, Rotation, RotationStep, SecretsWrite, SharedSecrets,
+};
 pub use access::{PolicyTemplate, TemplatedPolicy};
 pub use ca::{CaRoot, CaRoots, CaSettings, CaState, Intermediate, KeyKind, SetCa};
 pub use command::apply::{

@@ -7,7 +7,7 @@ use super::{
     agent::{self, reload, validate},
     catalog::{list, maint, services, watch},
     client::{WithAgent, WithServers},
-    cluster::{event, hosts, invite, keygen, keyring, members, remove, rtt},
+    cluster::{event, hosts, invite, keygen, keyring, members, remove, rotate, rtt},
     connect,
     dns::{explain, flush, install, key::DnsKey},
     failure::Outcome,
@@ -128,6 +128,9 @@ pub enum Command {
     /// Undoes lictor init: leaves the datacenter, and removes the unit, the secrets and the data of this host
     #[command(after_help = "Example: lictor reset -yes")]
     Reset(init::reset::Reset),
+    /// Replaces all secrets after a stolen server or a leaked backup
+    #[command(after_help = "Example: lictor rotate")]
+    Rotate(WithAgent<rotate::Rotate>),
     /// Estimates the round-trip time between two nodes
     #[command(after_help = "Example: lictor rtt oak elm")]
     Rtt(WithAgent<rtt::Rtt>),
@@ -331,6 +334,7 @@ impl Command {
             Command::Invite(command) => command.run(invite::invite),
             Command::Reset(flags) => init::reset::reset(flags),
             Command::Remove(command) => command.run(remove::remove),
+            Command::Rotate(command) => command.run(rotate::rotate),
             Command::Join(command) => command.run(members::join),
             Command::Keygen => keygen::keygen(),
             Command::Keyring(command) => command.run(keyring::keyring),

@@ -313,6 +313,7 @@ fn of_failure(Failure { work, since, cause }: &Failure, own: &Text) -> Problem {
         Kind::ServerUnhealthy => SERVER,
         Kind::BackupOverdue => BACKUP,
         Kind::BackupNotUploaded => UPLOAD,
+        Kind::SecurityIgnored => SECURITY,
         Kind::Other => OTHER,
     };
     let what = format!("{} (since {})", work.failure, since.format("%F %T UTC"));

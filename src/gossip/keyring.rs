@@ -7,6 +7,7 @@ use std::{
 };
 
 use base64::{DecodeError, Engine, engine::general_purpose::STANDARD};
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use lictor_catalog::Text;
@@ -53,6 +54,11 @@ impl Key {
         &self.0
     }
 
+    /// Returns a value that identifies this key without revealing it.
+    pub(crate) fn fingerprint(&self) -> Key {
+        Key(digest(&SHA256, &[b"lictor key ", self.bytes()].concat()).as_ref().to_vec())
+    }
+
     /// Returns the key in base64, for files and operators. It must not be logged.
     pub fn base64(&self) -> String {
         STANDARD.encode(&self.0)
@@ -79,6 +85,8 @@ pub enum Operation {
     Install(Key),
     Use(Key),
     Remove(Key),
+    /// Sets all keys, with the primary one first. Other members cannot request this.
+    Replace(Vec<Key>),
 }
 
 /// Error returned if an operation is rejected. Its message is the same as Consul's.
@@ -149,13 +157,12 @@ impl Keyring {
     /// # Errors
     /// If the operation is not possible.
     pub fn after(&self, operation: &Operation) -> Result<Keyring, Refusal> {
-        if self.is_empty() {
-            return Err(Refusal::Empty);
-        }
         let mut keys = self.keys.clone();
         let place = |wanted: &Key| keys.iter().position(|key| key == wanted);
         match operation {
-            Operation::List => {}
+            Operation::Replace(new) if !new.is_empty() => keys = new.iter().take(KEYS_MAX).cloned().collect(),
+            _ if self.is_empty() => return Err(Refusal::Empty),
+            Operation::List | Operation::Replace(_) => {}
             Operation::Install(key) if place(key).is_some() => {}
             Operation::Install(_) if keys.len() >= KEYS_MAX => return Err(Refusal::Full),
             Operation::Install(key) => keys.push(key.clone()),

@@ -7,6 +7,7 @@
 //!     sync         comparison of member tables     member_table      all known members, with digests
 //!     join_leave   join, leave, force-leave        broadcast_queue   information sent along with packets
 //!     admission    which agents may be members     rejoin            members of the previous run
+//!     proofs       members that have not signed their record
 //!     datacenter_id   keeps datacenters with the same name apart
 //!     known_datacenters  prefers the servers that were known before a restart
 //!     sweep        further pings while many members are suspected
@@ -39,6 +40,7 @@ mod member;
 mod member_journal;
 mod member_table;
 mod pool;
+mod proof;
 mod recent_events;
 mod seal;
 mod settings;
@@ -58,6 +60,7 @@ pub use machine::{
 };
 pub use member::{Member, Members, Status, Tags};
 pub use pool::{Pool, PoolEnded};
+pub use proof::{Control, Prover};
 pub use seal::{OpenError, Seal, Settings as SealSettings};
 pub use settings::{DATACENTER_ID, JournalEntry, Kind, SavedState, Settings, Timing};
 pub use traffic::Traffic;

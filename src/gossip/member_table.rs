@@ -13,7 +13,7 @@ use super::{
     member::{Member, Members, Status, Tags, is_server},
     settings::DATACENTER_ID,
     wire::{
-        item::Record,
+        item::{PROOF_TAG, Record},
         stream::{Row, State},
     },
 };
@@ -36,8 +36,15 @@ pub(crate) struct StoredRecord {
     pub version: u64,
     pub name: Text,
     pub key: Key,
+    /// The tags without the proof.
     pub tags: Arc<Tags>,
+    proof: Option<Text>,
+    /// The identity for which the proof is valid.
+    pub signer: Option<Id>,
 }
+
+/// Seconds for which a member keeps its published status while the proof of its new identity is missing. It then counts as failed.
+const UNPROVED_SECS_MAX: u8 = 10;
 
 /// Number of buckets into which members are divided for comparison.
 pub(crate) const BUCKETS: usize = 256;
@@ -59,6 +66,10 @@ pub(crate) struct MemberTable {
     /// The datacenter IDs of the servers that are alive and have one, by key.
     servers: BTreeMap<u64, Text>,
     changed: bool,
+    /// Whether a member counts as present only with the identity that it has signed. Entries must be inserted again after a change.
+    pub requires_proof: bool,
+    /// The present members with another identity, each with the seconds for which it has had one.
+    unproved: BTreeMap<u64, u8>,
 }
 
 impl Default for MemberTable {
@@ -72,6 +83,8 @@ impl Default for MemberTable {
             owners: BTreeSet::new(),
             servers: BTreeMap::new(),
             changed: false,
+            requires_proof: false,
+            unproved: BTreeMap::new(),
         }
     }
 }
@@ -132,12 +145,18 @@ impl MemberTable {
         if let Some(id) = server.and_then(|it| it.tags.get(DATACENTER_ID)).filter(|id| !id.is_empty()) {
             self.servers.insert(entry.id.key, id.clone());
         }
+        if entry.state.is_present() && entry.record.is_some() && !self.is_proved(&entry) {
+            self.unproved.entry(entry.id.key).or_default();
+        } else {
+            self.unproved.remove(&entry.id.key);
+        }
         self.publish(old.as_ref(), Some(&entry));
     }
 
     pub fn remove(&mut self, key: u64) {
         if let Some(old) = self.entries.remove(&key) {
             self.subtract(&old);
+            self.unproved.remove(&key);
             self.publish(Some(&old), None);
         }
     }
@@ -153,18 +172,43 @@ impl MemberTable {
     }
 
     fn publish(&mut self, old: Option<&Entry>, new: Option<&Entry>) {
-        let member = |entry: Option<&Entry>| entry.and_then(Entry::member);
-        match (member(old), member(new)) {
-            (old, Some((key, member))) if old.as_ref().is_none_or(|(_, old)| *old != member) => {
-                self.members.insert(key, Arc::new(member));
-                self.changed = true;
+        let Some((entry, (key, mut member))) = new.and_then(|entry| Some((entry, entry.member()?))) else {
+            self.changed |=
+                old.and_then(Entry::member).is_some_and(|(key, _)| self.members.remove(&key).is_some());
+            return;
+        };
+        let signer = entry.record.as_ref().and_then(|record| record.signer);
+        // Members that were gone before the proofs stay as they are.
+        if !self.is_proved(entry) && (signer.is_some() || entry.state.is_present()) {
+            if self.unproved.get(&entry.id.key).is_some_and(|secs| *secs < UNPROVED_SECS_MAX) {
+                return;
             }
-            (Some((key, _)), None) => {
-                self.members.remove(&key);
-                self.changed = true;
-            }
-            _ => {}
+            let id = signer.unwrap_or(entry.id);
+            (member.status, member.address, member.generation) = (Status::Failed, id.address, id.generation);
         }
+        if self.members.get(&key).is_none_or(|published| **published != member) {
+            self.members.insert(key, Arc::new(member));
+            self.changed = true;
+        }
+    }
+
+    /// Returns whether the host has signed the identity of an entry, or need not do that.
+    pub fn is_proved(&self, entry: &Entry) -> bool {
+        let signer = entry.record.as_ref().and_then(|record| record.signer);
+        !self.requires_proof
+            || signer.is_some_and(|id| id.address == entry.id.address && id.generation >= entry.id.generation)
+    }
+
+    /// Counts a second for the members whose proof is missing. Returns those for which there is still time.
+    pub fn age_unproved(&mut self) -> Vec<Id> {
+        let waiting = self.unproved.iter_mut().filter(|(_, secs)| **secs < UNPROVED_SECS_MAX);
+        let keys = Vec::from_iter(waiting.map(|(key, secs)| {
+            *secs += 1;
+            *key
+        }));
+        let entries = Vec::from_iter(keys.into_iter().filter_map(|key| self.get(key).cloned()));
+        entries.iter().for_each(|entry| self.publish(None, Some(entry)));
+        entries.into_iter().map(|entry| entry.id).collect()
     }
 
     /// Returns the reason why a member may not be in the pool of a datacenter, or `None` if it may. Reasons are
@@ -347,12 +391,22 @@ impl Entry {
 
 impl StoredRecord {
     pub fn new(record: Record) -> Arc<StoredRecord> {
-        let Record { version, name, tags } = record;
+        StoredRecord::signed(record, None)
+    }
+
+    pub fn signed(record: Record, signer: Option<Id>) -> Arc<StoredRecord> {
+        let Record { version, name, mut tags } = record;
         let key = fold(&name).as_ref().into();
-        Arc::new(StoredRecord { version, name, key, tags })
+        let proof =
+            tags.contains_key(PROOF_TAG).then(|| Arc::make_mut(&mut tags).remove(PROOF_TAG)).flatten();
+        Arc::new(StoredRecord { version, name, key, tags, proof, signer })
     }
 
     pub fn record(&self) -> Record {
-        Record { version: self.version, name: self.name.clone(), tags: Arc::clone(&self.tags) }
+        let mut tags = Arc::clone(&self.tags);
+        if let Some(proof) = &self.proof {
+            Arc::make_mut(&mut tags).insert(PROOF_TAG.into(), proof.clone());
+        }
+        Record { version: self.version, name: self.name.clone(), tags }
     }
 }

@@ -10,8 +10,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Counters, EndReason, JoinOutcome, Members, Operation, Report, StartError, Tags, TooLarge, Traffic,
-    UnknownMember, UserEvent,
+    Control, Counters, EndReason, JoinOutcome, Members, Operation, Report, StartError, Tags, TooLarge,
+    Traffic, UnknownMember, UserEvent,
     driver::{
         self,
         interface::{Request, Settings, Shared},
@@ -45,10 +45,20 @@ impl Pool {
         settings: Settings,
         stop: CancellationToken,
     ) -> Result<(Pool, JoinHandle<EndReason>), StartError> {
-        let keyring = driver::load_keyring(&settings.encryption).map_err(StartError::Keyring)?;
+        Pool::start_with(settings, None, stop)
+    }
+
+    /// Works like [`Pool::start`], and applies `control` before the first packet.
+    pub fn start_with(
+        settings: Settings,
+        control: Option<Control>,
+        stop: CancellationToken,
+    ) -> Result<(Pool, JoinHandle<EndReason>), StartError> {
+        let keyring =
+            driver::load_keyring(&settings.encryption, control.is_some()).map_err(StartError::Keyring)?;
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
         let thread = ReservedThread::start("gossip").map_err(StartError::Thread)?;
-        let bind = || driver::Driver::new(settings, keyring, received, stop);
+        let bind = || driver::Driver::new(settings, keyring, control, received, stop);
         let (driver, shared) = thread.executor().enter(bind)?;
         let task = thread.spawn_last(driver.run());
         Ok((Pool { requests, shared }, task))
@@ -166,6 +176,11 @@ impl Pool {
     /// If the tags of a server become too large.
     pub async fn set_datacenter_id(&self, id: Option<uuid::Uuid>) -> Result<Result<(), TooLarge>, PoolEnded> {
         self.request(|reply| Request::SetDatacenterId { id, reply }).await
+    }
+
+    /// Replaces the [`Control`] of this member.
+    pub async fn set_control(&self, control: Option<Control>) {
+        let _has_ended = self.requests.send(Request::SetControl(control)).await;
     }
 
     /// Runs a keyring operation on every member, or with `local_only` on this one, and returns the results.

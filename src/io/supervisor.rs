@@ -51,6 +51,8 @@ pub enum Kind {
     BackupOverdue,
     /// The newest backup is only on this host.
     BackupNotUploaded,
+    /// A protection is off until all hosts are upgraded. This is only a note.
+    SecurityIgnored,
     Other,
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, mem::replace};
 use uuid::Uuid;
 
 use super::{state::Mesh, subject::Kind, table::KIND_MAX};
-use lictor_catalog::Text;
+use lictor_catalog::{Rotation, Text};
 use lictor_cluster::{
     Cluster,
     local::Registrations,
@@ -88,6 +88,19 @@ impl Mesh {
     pub fn stuck_leaves(&self, registrations: &Registrations) -> Vec<StuckLeaf> {
         let services = registrations.mesh_services();
         self.stuck_leaves_of(&|name| services.iter().any(|(service, _)| service.mesh_name() == Some(name)))
+    }
+
+    /// Returns whether a leaf in use belongs to a root that a rotation replaces, or is not yet signed by the active root.
+    pub fn has_former_leaf(&self, rotation: &Rotation) -> bool {
+        lock(&self.table).followed(Kind::Leaf).any(|(_, feed)| {
+            let feed = feed.borrow();
+            let Some(content) = feed.content() else { return false };
+            content.leaf.as_ref().zip(content.value.roots().and_then(|roots| roots.active())).is_some_and(
+                |(leaf, root)| {
+                    rotation.former_roots.contains(&root.id) || *root.signing_key_id != *leaf.authority_key_id
+                },
+            )
+        })
     }
 
     /// Returns the stuck leaves as problems of the agent `node`.

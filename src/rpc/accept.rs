@@ -127,6 +127,10 @@ impl Acceptor {
         };
         let first_byte = timeout_at(deadline, first_byte).await.ok()?.ok()??;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        if let Some(reason) = certificate.and_then(|certificate| tls.refusal(certificate)) {
+            self.log.add("RPC", Some(from), &format!("the client {reason}"));
+            return None;
+        }
         let permission = match tls.check_server(certificate) {
             Ok(()) => Permission::All,
             Err(_) if certificate.is_none() && !tls.accepts_plain() => Permission::Nothing(

@@ -1,6 +1,6 @@
 //! Certificates for the connections between agents, and the name that those of servers must have.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use rustls::{ClientConfig, ServerConfig, pki_types::CertificateDer};
 use tokio::time::timeout;
@@ -87,6 +87,10 @@ impl AgentTls {
         self.certificates.current().anonymous_client()
     }
 
+    pub(super) fn for_known_servers(&self, keys: BTreeSet<Uuid>) -> Option<Arc<ClientConfig>> {
+        self.certificates.current().client_for_known_servers(keys)
+    }
+
     /// Returns whether this server signs the certificates of client agents.
     pub(super) fn signs_certificates(&self) -> bool {
         self.certificates.current().settings().auto_encrypt.allows
@@ -104,6 +108,9 @@ impl AgentTls {
 
     /// Returns the certificates of the authorities that sign for servers, as DER. This reads files.
     pub fn authorities(&self) -> Result<Vec<Vec<u8>>, String> {
+        if let Some(trust) = self.certificates.automatic().trust {
+            return Ok(trust.authorities.iter().map(|certificate| certificate.to_vec()).collect());
+        }
         let files = self.certificates.current().settings().internal_rpc.authorities.clone();
         files.ok_or("tls.internal_rpc has no ca_file")?.certificates()
     }
@@ -111,18 +118,26 @@ impl AgentTls {
     /// Returns whether a verified certificate is that of an invited server in any datacenter, or of any server in this one.
     pub(super) fn is_of_any_server(&self, certificate: &CertificateDer) -> bool {
         self.check_server(Some(certificate)).is_ok()
-            || invited_host(certificate).is_some() && check_name(certificate, ANY_SERVER).is_ok()
+            || invited_host(certificate).is_some()
+                && check_not_of_mesh(certificate).is_ok()
+                && check_name(certificate, ANY_SERVER).is_ok()
     }
 
-    pub(super) fn is_of_removed_host(&self, certificate: &CertificateDer) -> bool {
-        invited_host(certificate).is_some_and(|host| self.certificates.automatic().hosts.is_removed(host))
+    /// Returns why a certificate does not count, although it has passed a handshake.
+    pub(super) fn refusal(&self, certificate: &CertificateDer) -> Option<&'static str> {
+        let automatic = self.certificates.automatic();
+        if invited_host(certificate).is_some_and(|host| automatic.hosts.is_removed(host)) {
+            return Some("was removed");
+        }
+        let is_excluded = automatic.trust.is_some_and(|trust| !trust.accepts(certificate));
+        is_excluded.then_some("has an unknown key, and an authority that `lictor rotate` replaces")
     }
 
-    /// Returns once an invited host has been removed.
-    pub(super) async fn removal(&self, host: Uuid) {
+    /// Returns once a certificate is refused.
+    pub(super) async fn removal(&self, certificate: &CertificateDer<'_>) {
         loop {
             let replaced = self.certificates.replaced();
-            if self.certificates.automatic().hosts.is_removed(host) {
+            if self.refusal(certificate).is_some() {
                 return;
             }
             replaced.await;

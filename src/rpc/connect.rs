@@ -1,6 +1,7 @@
 //! Opens connections to servers, with TLS if `verify_outgoing` is set. All kinds of requests use it.
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
@@ -13,6 +14,7 @@ use rustls::{
 use tokio::io::AsyncReadExt;
 use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
+use uuid::Uuid;
 
 use super::{
     agent_tls::{AgentTls, check_not_of_mesh},
@@ -21,13 +23,24 @@ use super::{
 use lictor_io::{
     net::{
         self,
-        tls::{certificate_error, explain, invited_host},
+        tls::{certificate_error, explain},
     },
     threads::Executor,
 };
 
 /// A connection between two agents: `Left` without TLS, `Right` with TLS.
 pub type Stream = Either<net::Stream, Box<TlsStream<net::Stream>>>;
+
+/// Returns the message that a host signs. It has the exported keying material of the connection (RFC 5705).
+pub(super) fn challenge(stream: &Stream) -> Option<Vec<u8>> {
+    const LABEL: &[u8] = b"EXPORTER-lictor-host";
+    let Either::Right(tls) = stream else { return None };
+    let exported = match &**tls {
+        TlsStream::Client(tls) => tls.get_ref().1.export_keying_material([0; 32], LABEL, None),
+        TlsStream::Server(tls) => tls.get_ref().1.export_keying_material([0; 32], LABEL, None),
+    };
+    Some([LABEL, &exported.ok()?].concat())
+}
 
 /// How this agent connects to the servers of a datacenter.
 #[derive(Clone, Debug)]
@@ -71,6 +84,17 @@ impl Connector {
         self.connect_with(server, Some(config), true).await
     }
 
+    /// Works like [`Connector::connect_anonymously`], and also accepts the servers with these keys.
+    pub(super) async fn connect_to_known(
+        &self,
+        server: SocketAddr,
+        keys: BTreeSet<Uuid>,
+    ) -> Result<Stream, ConnectError> {
+        let config = self.tls.as_ref().and_then(|tls| tls.for_known_servers(keys));
+        let config = config.ok_or_else(|| ConnectError::Tls("tls.internal_rpc has no ca_file".into()))?;
+        self.connect_with(server, Some(config), true).await
+    }
+
     async fn connect_with(
         &self,
         server: SocketAddr,
@@ -86,8 +110,8 @@ impl Connector {
         // Boxed, so that waiting requests need no memory for a handshake.
         let stream = Box::pin(start_tls(stream, config, tls.server_name())).await;
         let stream = stream.map(|stream| Either::Right(Box::new(stream)));
-        if stream.as_ref().ok().and_then(peer_certificate).is_some_and(|it| tls.is_of_removed_host(it)) {
-            return Err(ConnectError::Tls(format!("the server {server} was removed")));
+        if let Some(reason) = stream.as_ref().ok().and_then(peer_certificate).and_then(|it| tls.refusal(it)) {
+            return Err(ConnectError::Tls(format!("the server {server} {reason}")));
         }
         stream.map_err(|error| match error.get_ref() {
             Some(_) if error.kind() != io::ErrorKind::UnexpectedEof => {
@@ -125,10 +149,10 @@ pub(super) fn peer_certificate(stream: &Stream) -> Option<&CertificateDer<'stati
     }
 }
 
-/// Returns a future that ends when the invited host at the other end of a connection is removed.
+/// Returns a future that ends when the host at the other end of a connection is removed, or a rotation excludes it.
 pub(super) fn removal(tls: Option<&AgentTls>, stream: &Stream) -> Pending<()> {
-    match tls.cloned().zip(peer_certificate(stream).and_then(invited_host)) {
-        Some((tls, host)) => Box::pin(async move { tls.removal(host).await }),
+    match tls.cloned().zip(peer_certificate(stream).cloned()) {
+        Some((tls, certificate)) => Box::pin(async move { tls.removal(&certificate).await }),
         None => Box::pin(std::future::pending()),
     }
 }

@@ -4,6 +4,7 @@
 //! Invited hosts send their requests in the same way.
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
@@ -17,14 +18,17 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::{Instant, timeout_at},
 };
+use uuid::Uuid;
 
 use super::{
-    connect::{Connector, Stream, connect_to_named},
+    connect::{ConnectError, Connector, Stream, challenge, connect_to_named, peer_certificate},
     frame::{self, Frame, Opening},
-    host::{HostRequest, HostResponse},
+    host::{HostAction, HostRequest, HostResponse},
+    host_secrets::SecretsRequest,
     message::{Handler, SignRequest, SignResponse, TokenRequest, TokenResponse},
 };
 use lictor_catalog::{Secret, msgpack};
+use lictor_io::net::tls::{certificate_key, host_key_id, is_signed_by};
 
 pub const OPENING: Opening = *b"sign\x01";
 
@@ -98,6 +102,38 @@ impl HostRequest {
     }
 }
 
+/// A connection on which a host can request its secrets once.
+pub struct SecretsConnection {
+    stream: Stream,
+    server: SocketAddr,
+}
+
+impl SecretsConnection {
+    /// Connects to a server that has a valid certificate or one of the `known` keys. The caller sets the time limit.
+    pub async fn open(
+        connector: &Connector,
+        server: SocketAddr,
+        known: BTreeSet<Uuid>,
+    ) -> Result<SecretsConnection, ConnectError> {
+        Ok(SecretsConnection { stream: connector.connect_to_known(server, known).await?, server })
+    }
+
+    /// Returns the ID of the server's key.
+    pub fn server_key(&self) -> Option<Uuid> {
+        Some(host_key_id(&certificate_key(peer_certificate(&self.stream)?)?))
+    }
+
+    /// Returns the message whose signature the request must have.
+    pub fn challenge(&self) -> Vec<u8> {
+        challenge(&self.stream).unwrap_or_default()
+    }
+
+    pub async fn send(self, request: SecretsRequest) -> Result<HostResponse, String> {
+        let request = HostRequest { action: HostAction::Secrets(request.into()), origin: None, id: None };
+        request.send_on(self.stream, self.server).await
+    }
+}
+
 impl EnrollRequest {
     /// Sends the request to a server. Returns the certificate and its intermediates as PEM. The caller sets the time
     /// limit.
@@ -161,8 +197,17 @@ pub async fn serve(
     let Request { csr, token, rights, host } = msgpack::decode(&request.content).map_err(io::Error::other)?;
     let response = match (host, rights) {
         (Some(HostRequest { action, origin, id }), _) => {
-            let request = HostRequest { action, origin: origin.filter(|_| sender.is_server), id };
-            handler.host(request, sender.address).await.and_then(|response| msgpack::encode(&response))
+            let origin = origin.filter(|_| sender.is_server);
+            match &action {
+                HostAction::Secrets(request) if origin.is_none() && !is_proved(request, &stream) => {
+                    Err("the signature of this host is invalid".into())
+                }
+                HostAction::Keyring(_) if origin.is_none() => Err("only servers may do this".into()),
+                _ => {
+                    let response = handler.host(HostRequest { action, origin, id }, sender.address).await;
+                    response.and_then(|response| msgpack::encode(&response))
+                }
+            }
         }
         _ if !sender.may_enroll => Err(NOT_ALLOWED.into()),
         (None, Some(request)) => describe_token(handler, request).await,
@@ -189,4 +234,9 @@ async fn describe_token(handler: Arc<dyn Handler>, request: TokenRequest) -> Res
     }
     let response = handler.token(TokenRequest { forwarded: false, ..request }).await;
     msgpack::encode(&response.map_err(|failure| failure.to_string())?)
+}
+
+/// Returns whether the sender on this connection has the private key of the request.
+fn is_proved(request: &SecretsRequest, stream: &Stream) -> bool {
+    challenge(stream).is_some_and(|challenge| is_signed_by(&request.key, &challenge, &request.signature))
 }

@@ -8,8 +8,11 @@ use std::{
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::attribution::RequestId;
-use lictor_catalog::{HostRole, Secret, Text};
+use super::{
+    attribution::RequestId,
+    host_secrets::{SecretsRequest, SecretsResponse},
+};
+use lictor_catalog::{HostAgent, HostRole, Secret, Text};
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct HostRequest {
@@ -26,8 +29,14 @@ pub enum HostAction {
     /// Asks for the authorities of the servers, which the sender compares with the digest in its invitation.
     Authorities,
     /// Spends a use of the invitation with this secret. The host chooses the secret of its token, so that it can repeat
-    /// the request.
-    Join { invitation: Uuid, node: Text, token: Secret },
+    /// the request. A host with 0.1.0 sends no `agent`.
+    Join {
+        invitation: Uuid,
+        node: Text,
+        token: Secret,
+        #[serde(default)]
+        agent: Option<HostAgent>,
+    },
     /// Takes a join back, because the host has failed to start.
     Withdraw { token: Secret },
     /// Asks for a certificate for the key in a signing request.
@@ -40,6 +49,18 @@ pub enum HostAction {
     Leave { token: Secret },
     /// Asks which servers of this datacenter were removed. Since 0.2.0.
     RemovedServers,
+    /// Since 0.2.0.
+    Secrets(Box<SecretsRequest>),
+    /// Changes the stored gossip keys. Only a server may send this. Since 0.2.0.
+    Keyring(KeyringChange),
+}
+
+/// A change of `lictor keyring`, with the key in base64.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum KeyringChange {
+    Install(Secret),
+    Use(Secret),
+    Remove(Secret),
 }
 
 /// Whether an agent may act as the host whose token it has.
@@ -74,6 +95,10 @@ pub enum HostResponse {
     Standing(Standing),
     /// The accessor IDs in their certificates.
     RemovedServers(BTreeSet<Uuid>),
+    Secrets(Box<SecretsResponse>),
+    /// The servers have not stored the key of this host. Its token may be able to register it.
+    UnknownKey,
+    KeyringChanged,
     /// A certificate as PEM.
     Signed(String),
     /// The request has had no effect, and other servers would refuse it, too.

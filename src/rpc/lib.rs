@@ -33,6 +33,7 @@ mod frame;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod host;
+mod host_secrets;
 mod joined_frames;
 mod lanes;
 mod leader_route;
@@ -53,11 +54,12 @@ pub use attribution::{Accessor, Attribution, RequestId};
 pub use call::{Client, Settings};
 pub use call_error::CallError;
 pub use codec::Encoded;
-pub use connect::Connector;
+pub use connect::{ConnectError, Connector};
 pub use counters::Counters;
-pub use enrollment::{EnrollRequest, request_rights};
+pub use enrollment::{EnrollRequest, SecretsConnection, request_rights};
 pub use error_kind::ErrorKind;
-pub use host::{HostAction, HostOrigin, HostRequest, HostResponse, Joined, Standing};
+pub use host::{HostAction, HostOrigin, HostRequest, HostResponse, Joined, KeyringChange, Standing};
+pub use host_secrets::{HostSecrets, KeyStep, SecretsRequest, SecretsResponse};
 pub use lanes::{Lane, LaneError, Lanes};
 pub use listen::{BindError, Limits, Server};
 pub use message::{

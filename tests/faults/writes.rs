@@ -62,8 +62,9 @@ pub fn send_all(api: Api, scope: &str) -> Result<(), String> {
 }
 
 /// A new route that writes must join the random test, or this list.
-const NOT_SENT: [(&str, &[&str]); 7] = [
+const NOT_SENT: [(&str, &[&str]); 8] = [
     ("`scenarios::invitations` has them under faults", &["/v1/acl/invitation", "/v1/acl/host"]),
+    ("the random faults of the simulator have rotations", &["/v1/acl/rotation"]),
     ("they work only once", &["/v1/acl/bootstrap"]),
     ("they only read", &["/v1/discovery-chain", "/v1/connect/ca"]),
     ("they are faults", &["/v1/snapshot", "/v1/agent/maintenance", "/v1/agent/leave"]),

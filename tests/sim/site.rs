@@ -92,6 +92,49 @@ impl Site {
         self.agent = Some(Process::start(&mut command));
     }
 
+    /// Starts the agent, and waits until it responds.
+    pub fn restart(&mut self) {
+        self.start();
+        self.agent.as_ref().unwrap().wait_for_log("Log data will now stream");
+    }
+
+    /// Stops the agent, and deletes all that it has stored.
+    pub fn empty_data(&mut self) {
+        self.agent = None;
+        fs::remove_dir_all(self.folder.join("data")).unwrap();
+    }
+
+    /// Returns the saved keys of the pool `local` or `remote`, with the primary one first.
+    pub fn keys(&self, pool: &str) -> Vec<String> {
+        serde_json::from_slice(&fs::read(self.folder.join(format!("data/serf/{pool}.keyring"))).unwrap())
+            .unwrap()
+    }
+
+    /// Starts an agent that has nothing but a gossip key.
+    pub fn intrude(&mut self, key: &str, node_id: &str, server: &Site) {
+        let flags = [
+            format!("-node={}", self.name),
+            format!("-node-id={node_id}"),
+            format!("-encrypt={key}"),
+            format!("-retry-join={}", server.address),
+            format!("-bind={}", self.address),
+            format!("-client={}", self.address),
+            self.folder.data_flag(),
+        ];
+        self.agent = Some(Process::start(self.command(&["agent"]).args(flags)));
+    }
+
+    /// Returns the sorted addresses of a name, or the error.
+    pub fn resolve(&self, name: &str) -> Vec<String> {
+        let packet = query(name, RecordType::A).to_vec().unwrap();
+        let mut found = match exchange_tcp((self.address, 8600).into(), &packet, DEADLINE) {
+            Ok(response) => Vec::from_iter(response.answers.iter().map(|it| it.data.to_string())),
+            Err(error) => vec![error.to_string()],
+        };
+        found.sort();
+        found
+    }
+
     pub fn run(&self, words: &[&str]) -> Finished {
         run(&mut self.command(words))
     }
@@ -125,21 +168,8 @@ impl Site {
 
     /// Waits until a name has exactly the addresses of these hosts.
     pub fn wait_for_name(&self, name: &str, hosts: &[&Site]) {
-        let mut expected: Vec<String> =
-            hosts.iter().map(|host| host.host_address().unwrap().to_string()).collect();
-        expected.sort();
-        let packet = query(name, RecordType::A).to_vec().unwrap();
-        let found = || {
-            let response = exchange_tcp((self.address, 8600).into(), &packet, DEADLINE).ok()?;
-            let mut found: Vec<String> = response.answers.iter().map(|it| it.data.to_string()).collect();
-            found.sort();
-            Some(found)
-        };
-        wait_for(
-            name,
-            || found().filter(|found| *found == expected),
-            || format!("{:?}\n{}", found(), self.log()),
-        );
+        let describe = || format!("{:?} at {}\n{}", self.resolve(name), self.name, self.log());
+        wait_for(name, || (self.resolve(name) == addresses(hosts)).then_some(()), describe);
     }
 
     pub fn wait_for_status(&self, expected: impl Fn(&Finished) -> bool) {
@@ -173,6 +203,24 @@ impl Site {
         let refused = run(&mut self.init(&[invitation]));
         assert!(!refused.is_success() && refused.stderr.contains(reason), "{}", refused.text());
         assert_eq!(fs::read_dir(&self.folder).unwrap().count(), 0, "{}", refused.text());
+    }
+}
+
+/// Returns the sorted addresses of hosts.
+pub fn addresses(hosts: &[&Site]) -> Vec<String> {
+    let mut all = Vec::from_iter(hosts.iter().map(|host| host.host_address().unwrap().to_string()));
+    all.sort();
+    all
+}
+
+/// Checks each second that these agents return exactly these hosts for a name.
+#[track_caller]
+pub fn watch_name(sites: &[&Site], name: &str, hosts: &[&Site], secs: u64) {
+    for elapsed in 0..secs {
+        for site in sites {
+            assert_eq!(site.resolve(name), addresses(hosts), "at {} after {elapsed} s", site.name);
+        }
+        sleep(1);
     }
 }
 

@@ -73,7 +73,7 @@ impl Source for AutoEncrypt {
         KEEP_MIN
     }
 
-    async fn due(held: &Held) {
+    async fn due(_: &Context, held: &Held) {
         // A certificate that was just signed is new, whatever the clock of this host says.
         let now_secs = if held.is_new { held.info.not_before } else { clock::utc().timestamp() };
         let until_renewal = time_until_renewal(&held.info, now_secs, fastrand::f64());

@@ -1,4 +1,4 @@
-//! The certificates of an invited agent. It proves its identity with the token of its host, so it also gets a new
+//! The certificates of an invited agent. It proves its identity with the token and the key of its host, so it also gets a new
 //! certificate after the old one has expired.
 
 use std::{iter::repeat, time::Duration};
@@ -7,12 +7,15 @@ use tokio::time::{sleep, timeout};
 
 use super::renewal::{Certificate, Held, Messages, Retries, SERVER_WAIT, Source, WRONG_CLOCK_PAUSE};
 use crate::{
-    authority::{HOST_CERTIFICATE_SECS, create_host_request, sign_host},
+    authority::{HOST_CERTIFICATE_SECS, sign_host},
     context::{Context, addresses},
     decide::sign::Claim,
 };
 use lictor_catalog::Subscribe;
-use lictor_cluster::{data_dir::INVITED_CERTIFICATE_FILE, pki::CertificateInfo};
+use lictor_cluster::{
+    data_dir::INVITED_CERTIFICATE_FILE,
+    pki::{CertificateInfo, first_certificate},
+};
 use lictor_io::{backoff::Backoff, clock};
 use lictor_rpc::{HostAction, HostRequest, HostResponse};
 
@@ -45,9 +48,13 @@ impl Source for Invited {
 
     async fn request(context: &Context, former: Option<&CertificateInfo>) -> Result<Certificate, String> {
         let identity = context.cluster.identity();
-        let token = context.cluster.tokens().own();
-        let created = create_host_request()?;
+        let keeper = context.keeper.as_ref().ok_or("tls.internal_rpc has no ca_file")?;
+        let token = keeper.newest_token().unwrap_or_else(|| context.cluster.tokens().own());
+        let created = keeper.key.request()?;
         let accept = |signed: String| {
+            if !keeper.trusts_issuer(&first_certificate(&signed)?) {
+                return Err("a server has an authority that a rotation has replaced".to_string());
+            }
             let certificate = Certificate::parse(created.key.clone() + &signed)?;
             let former_end_secs = former.map(|info| info.not_after);
             match is_step_back(certificate.info.not_after, former_end_secs, now_secs()) {
@@ -103,12 +110,17 @@ impl Source for Invited {
         if is_due(info.not_after, now_secs()) { WRONG_CLOCK_PAUSE } else { CHECK_INTERVAL }
     }
 
-    async fn due(held: &Held) {
+    async fn due(context: &Context, held: &Held) {
         sleep(held.keep_time).await;
+        let Some(keeper) = &context.keeper else { return };
         // The agents that have joined together renew at different times.
         let delay_secs = fastrand::i64(0..HOST_CERTIFICATE_SECS / 10);
-        while !is_due(held.info.not_after + delay_secs, now_secs()) {
-            sleep(CHECK_INTERVAL).await;
+        let mut changes = keeper.changes();
+        let mut is_current = keeper.has_current_certificate();
+        while is_current && !is_due(held.info.not_after + delay_secs, now_secs()) {
+            if timeout(CHECK_INTERVAL, changes.changed()).await.is_ok() {
+                is_current = keeper.has_current_certificate();
+            }
         }
     }
 

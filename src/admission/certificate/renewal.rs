@@ -30,7 +30,7 @@ pub trait Source {
     fn keep_time(info: &CertificateInfo) -> Duration;
 
     /// Returns when a certificate has to be replaced.
-    async fn due(held: &Held);
+    async fn due(context: &Context, held: &Held);
 
     /// Returns whether the tasks that wait for a server should try again at once after `former` has been replaced.
     fn unblocks_requests(former: Option<&CertificateInfo>) -> bool;
@@ -86,7 +86,7 @@ pub async fn keep_valid<S: Source>(context: Arc<Context>) {
                 context.tls.rejected.notified().await;
             };
             tokio::select! {
-                () = S::due(held) => {}
+                () = S::due(&context, held) => {}
                 () = rejected => tracing::warn!("{}", S::MESSAGES.rejected),
             }
         }
@@ -147,7 +147,9 @@ async fn install<S: Source>(context: &Context, certificate: &Certificate, former
         automatic.own = Some(certificate.key.clone());
         automatic.problem = None;
     });
-    if S::unblocks_requests(former) {
+    let has_new_issuer =
+        former.is_some_and(|former| former.authority_key_id != certificate.info.authority_key_id);
+    if S::unblocks_requests(former) || has_new_issuer {
         context.cluster.servers_changed();
     }
     if let Some(data_dir) = &context.data_dir {

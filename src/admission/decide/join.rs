@@ -9,8 +9,8 @@ use uuid::Uuid;
 
 use crate::authority::HOST_CERTIFICATE_SECS;
 use lictor_catalog::{
-    Catalog, HostRole, HostWrite, NewHost, RESTORED_SERF_HEALTH, Refusal, Secret, Text, UNKNOWN_INVITATION,
-    check_host_name, fold,
+    Catalog, HostAgent, HostRole, HostWrite, NewHost, RESTORED_SERF_HEALTH, Refusal, RotationStep, Secret,
+    Text, UNKNOWN_INVITATION, check_host_name, fold,
 };
 use lictor_gossip::Members;
 use lictor_rpc::{HostOrigin, HostResponse, Joined};
@@ -31,6 +31,8 @@ pub struct Candidate {
     /// The secret that the host has chosen for its token.
     pub secret: Secret,
     pub origin: HostOrigin,
+    /// `None` if the host or a server has 0.1.0.
+    pub agent: Option<HostAgent>,
 }
 
 /// The terms on which the leader proposes a join.
@@ -58,6 +60,10 @@ pub enum JoinError {
     OtherDatacenter(Text),
     #[error("{0}")]
     InvalidName(String),
+    #[error(
+        "this host has lictor 0.1.0, which cannot read the data of these servers; expected 0.2.0 or later"
+    )]
+    OldServer,
     #[error("the secret of a host must be a UUID")]
     InvalidSecret,
     /// The catalog has rejected the write.
@@ -104,6 +110,10 @@ impl Situation<'_> {
             return Err(JoinError::InvalidSecret);
         }
 
+        let joins_primary = invitation.role == HostRole::Server && invitation.datacenter == *self.datacenter;
+        if joins_primary && candidate.agent.is_none() && self.catalog.has_host_keys() {
+            return Err(JoinError::OldServer);
+        }
         let is_taken_here = invitation.datacenter == *self.datacenter && self.has_node(node);
         let is_name_taken = !is_new_datacenter && (origin.is_name_taken || is_taken_here);
         Ok(Terms { role: invitation.role, datacenter: invitation.datacenter.clone(), is_name_taken })
@@ -142,6 +152,7 @@ impl Terms {
             secret: candidate.secret.clone(),
             replication,
             now,
+            agent: candidate.agent.clone(),
         };
         HostWrite::Join { invitation: candidate.invitation, host, is_name_taken: self.is_name_taken }
     }
@@ -170,6 +181,7 @@ impl From<JoinError> for HostResponse {
             | JoinError::OtherDatacenter(_)
             | JoinError::InvalidName(_)
             | JoinError::InvalidSecret
+            | JoinError::OldServer
             | JoinError::Catalog(_) => HostResponse::Refused(error.to_string()),
         }
     }
@@ -204,6 +216,14 @@ pub fn withdraw(catalog: &Catalog, secret: &Secret, now: u64) -> Result<Option<H
         node: host.node.clone(),
         returns_use: true,
     }))
+}
+
+/// Returns whether an old backup has this token of a host, and a rotation has locked its holder out. It must not remove the host.
+pub fn is_exposed(catalog: &Catalog, secret: &Secret) -> bool {
+    let host = catalog.token_by_secret(&secret.0).and_then(|token| token.host.as_deref());
+    host.is_some_and(|host| {
+        host.is_former || !host.is_removed && catalog.rotation().step == RotationStep::LockOut
+    })
 }
 
 /// Returns the write with which the host with this token removes itself. `None` if there is no such host. `now` is in

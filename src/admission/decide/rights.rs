@@ -11,7 +11,7 @@ use lictor_catalog::{Catalog, Token, acl::Builtin};
 pub struct NeedsManagement;
 
 /// Checks that a token, or one of its roles, has the policy for global management.
-pub(super) fn check_management(catalog: &Catalog, token: &Token) -> Result<(), NeedsManagement> {
+pub fn check_management(catalog: &Catalog, token: &Token) -> Result<(), NeedsManagement> {
     let of_roles = token.roles.iter().filter_map(|id| Some(&catalog.role(*id)?.links));
     let mut all_links = [&token.links].into_iter().chain(of_roles);
     match all_links.any(|links| links.policies.contains(&Builtin::GlobalManagement.id())) {

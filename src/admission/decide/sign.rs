@@ -31,6 +31,10 @@ pub enum SignError {
     /// The host has joined with this name and role, and now claims others.
     #[error("this host was invited with node_name = {node:?} and server = {is_server}")]
     OtherIdentity { node: Text, is_server: bool },
+    #[error(
+        "the servers have stored another key for this host; restore keys/host.key, or run `lictor remove` for it on another host, and invite it again"
+    )]
+    OtherKey,
     #[error("the catalog has no authority for agents")]
     NoAuthority,
     /// The signing request, the authority or the clock cannot be used.
@@ -49,5 +53,9 @@ pub fn check<'a>(catalog: &'a Catalog, claim: Claim) -> Result<Permit<'a>, SignE
         return Err(SignError::OtherIdentity { node: host.node.clone(), is_server: host.is_server });
     }
     let authority = catalog.agents_authority().ok_or(SignError::NoAuthority)?;
-    Ok(Permit { authority, accessor: token.accessor, host })
+    // During a rotation, the secret may be that of the token's copy.
+    let own = catalog
+        .host_tokens(&host.datacenter, &host.node)
+        .find(|it| it.host.as_ref().is_some_and(|it| !it.is_for_replication));
+    Ok(Permit { authority, accessor: own.map_or(token.accessor, |own| own.accessor), host })
 }

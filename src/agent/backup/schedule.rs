@@ -75,13 +75,16 @@ const REMAKES: Backoff = Backoff::doubling(Duration::from_secs(5), Duration::fro
 /// Time after which a backup that is still being written is reported as overdue.
 const DISK_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// A backup from this time after the end of a rotation may still be from before it, by the clock of the leader.
+const CLOCK_DIFFERENCE_SECS: i64 = 60;
+
 impl Schedule {
     /// Never returns.
     pub async fn run(self) {
         let job = self.cluster.supervisor().job(&WORK);
         let (mut settings, mut failures) = (self.backups.settings.subscribe(), 0_u32);
         let directory_job = self.cluster.supervisor().job(&DIRECTORY);
-        let mut remakes = 0;
+        let (mut remakes, mut saved_rotation) = (0, 0);
         loop {
             let current = settings.borrow_and_update().clone();
             let mistake = current.as_ref().and_then(|current| DirectoryMistake::find(&current.directory));
@@ -93,7 +96,7 @@ impl Schedule {
                 let _sender_lives_longer = settings.changed().await;
                 continue;
             };
-            let pause = match self.make_if_due(&job, &current, &mut remakes).await {
+            let pause = match self.make_if_due(&job, &current, &mut remakes, &mut saved_rotation).await {
                 Ok(pause) => {
                     failures = 0;
                     self.report(&job, None);
@@ -126,11 +129,13 @@ impl Schedule {
     }
 
     /// Returns the time until the next backup is due. `remakes` counts the backups in a row that have replaced a deleted one.
+    /// `saved_rotation` is the number of the last rotation after which this process has made a backup.
     async fn make_if_due(
         &self,
         job: &Job,
         settings: &Settings,
         remakes: &mut u32,
+        saved_rotation: &mut u64,
     ) -> Result<Duration, Obstacle> {
         let (raft, identity) = (self.server.raft(), self.cluster.identity());
         let id = raft.catalog().datacenter_id().ok_or(Obstacle::NotCurrent)?;
@@ -153,10 +158,17 @@ impl Schedule {
         let time_until =
             |age: Duration| self.last().map_or(Duration::ZERO, |last| age.saturating_sub(last.age()));
         let pause = time_until(age_max);
-        if !pause.is_zero() {
+        // After a rotation, the earlier backups have only secrets that have ended.
+        let rotation =
+            Some(raft.catalog().rotation()).filter(|it| !it.is_running() && it.number > *saved_rotation);
+        let is_outdated = rotation.as_ref().zip(self.last()).is_some_and(|(rotation, last)| {
+            last.entry.time.timestamp() <= (rotation.ended_at / 1_000_000_000) as i64 + CLOCK_DIFFERENCE_SECS
+        });
+        if !pause.is_zero() && !is_outdated {
             return if is_deleted { Err(Obstacle::Postponed(pause)) } else { Ok(pause) };
         }
         self.make(job, folder, settings.keep).await?;
+        *saved_rotation = rotation.map_or(*saved_rotation, |rotation| rotation.number);
         if is_deleted {
             tracing::warn!("made a new backup, because the last one was deleted");
         }

@@ -2,15 +2,22 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
+use lictor_admission::secrets::Keeper;
 use lictor_api::http;
 use lictor_cluster::join::{JoinAddress, failure};
-use lictor_gossip::{Member, Pool, Status};
+use lictor_gossip::{Kind, Member, Pool, Status};
 
-/// Joins the member at an address, as `/v1/agent/join` does. `own` is the gossip address of this agent.
+/// Joins the member at an address, as `/v1/agent/join` does. `own` is the gossip address of this agent. If
+/// that fails, an invited agent asks there for its secrets, because the member may be a server with other keys.
 ///
 /// # Errors
 /// Returns Consul's text if no address could be joined.
-pub async fn join(pool: &Pool, own: SocketAddr, text: &str) -> Result<(), String> {
+pub async fn join(
+    pool: &Pool,
+    own: SocketAddr,
+    text: &str,
+    keeper: Option<(&Keeper, Kind)>,
+) -> Result<(), String> {
     let fault = |fault: String| vec![format!("Failed to join {text}: {fault}")];
     let addresses = match text.parse::<JoinAddress>() {
         Ok(address) => address.resolve(own.port()).await.map_err(fault),
@@ -22,7 +29,12 @@ pub async fn join(pool: &Pool, own: SocketAddr, text: &str) -> Result<(), String
     if addresses.is_empty() {
         return Ok(());
     }
-    let outcomes = pool.join(addresses).await;
+    let mut outcomes = pool.join(addresses.clone()).await;
+    if let Some((keeper, kind)) = keeper.filter(|_| outcomes.iter().all(|(_, outcome)| outcome.is_err()))
+        && keeper.find_server(addresses.iter().map(SocketAddr::ip).collect(), kind).await
+    {
+        outcomes = pool.join(addresses).await;
+    }
     if outcomes.iter().any(|(_, outcome)| outcome.is_ok()) {
         return Ok(());
     }

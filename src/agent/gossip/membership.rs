@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{events::Events, members::http_member};
 use crate::{history::History, sockets::port_conflict};
+use lictor_admission::secrets::Keeper;
 use lictor_api::http::{self, AgentEvent};
 use lictor_catalog::{Coordinate, NodeCoordinate, Text, Topic, Watcher, fold, syntax::format_duration};
 use lictor_cluster::{
@@ -43,6 +44,8 @@ pub struct Membership {
     pub(crate) leave_started: CancellationToken,
     /// Cancelled when the agent found no member to join and gave up.
     pub(crate) join_failed: CancellationToken,
+    /// See [`Keeper::may_join`]. `None` unless this agent was invited.
+    may_join: Option<CancellationToken>,
 }
 
 /// Counts of changes and events that this agent received from the pool.
@@ -80,6 +83,7 @@ pub fn start(
     identity: Arc<Identity>,
     settings: &Settings,
     data_dir: Option<&Path>,
+    keeper: Option<&Keeper>,
     stop: CancellationToken,
 ) -> Result<(Arc<Membership>, JoinHandle<EndReason>), String> {
     let mut settings = lan_settings(
@@ -94,7 +98,7 @@ pub fn start(
         let id = data_dir.and_then(stored_datacenter_id).map(|id| id.to_string());
         settings.node.tags.insert(gossip::DATACENTER_ID.into(), id.unwrap_or_default().into());
     }
-    let (pool, task) = Pool::start(settings, stop)
+    let (pool, task) = Pool::start_with(settings, keeper.and_then(|keeper| keeper.control(Kind::Lan)), stop)
         .map_err(|error| explain_start_error(&error, "-bind, -serf-lan-bind or -serf-lan-port"))?;
     let membership = Membership {
         identity,
@@ -104,6 +108,7 @@ pub fn start(
         counters: MemberCounters::default(),
         leave_started: CancellationToken::new(),
         join_failed: CancellationToken::new(),
+        may_join: keeper.map(|keeper| keeper.may_join.clone()),
     };
     Ok((Arc::new(membership), task))
 }
@@ -221,6 +226,9 @@ impl Membership {
     async fn join(&self, joining: &JoinSettings, cluster: &Cluster, stop: &CancellationToken) {
         if joining.addresses.is_empty() {
             return;
+        }
+        if let Some(may_join) = &self.may_join {
+            may_join.cancelled().await;
         }
         let own = self.address();
         let tried = || cluster.server().into_iter().for_each(|server| server.set_joining(false));

@@ -20,11 +20,14 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::membership::{self, MemberCounters};
-use lictor_admission::decide::remove::{removed_datacenters, removed_server_names};
+use lictor_admission::{
+    decide::remove::{removed_datacenters, removed_server_names},
+    secrets::Keeper,
+};
 use lictor_catalog::{Coordinate, Subscribe, Table, Text, Watcher, fold};
 use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer, ServerView};
 use lictor_config::agent::{PoolSettings, Settings};
-use lictor_gossip::{DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status, Tags};
+use lictor_gossip::{DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status};
 use lictor_io::{
     backoff::Backoff,
     shortage::is_shortage,
@@ -41,7 +44,8 @@ pub struct Wan {
     pub address: SocketAddr,
     pub pool: Pool,
     pub counters: MemberCounters,
-    tags: Tags,
+    /// See [`Keeper::may_join`]. `None` unless this server was invited.
+    may_join: Option<CancellationToken>,
 }
 
 /// A running pool and its task.
@@ -78,6 +82,7 @@ pub fn start(
     Settings { wan_pool, encryption, reloadable, .. }: &Settings,
     data_dir: Option<&Path>,
     datacenter_id: Option<Uuid>,
+    keeper: Option<&Keeper>,
     stop: CancellationToken,
 ) -> Result<Option<Started>, String> {
     let Some(port) = identity.serf_wan_port.filter(|_| identity.server) else { return Ok(None) };
@@ -91,7 +96,6 @@ pub fn start(
         (Kind::Wan, name.clone(), address, MEMBERS_MAX);
     node.tags.remove("wan_join_port");
     node.tags.extend(datacenter_id.map(|id| (DATACENTER_ID.into(), id.to_string().into())));
-    let tags = node.tags.clone();
     let keyring = encryption.keyring.as_ref().map(|path| path.with_file_name("remote.keyring"));
     let journal = data_dir.map(|folder| folder.join("serf/remote.snapshot"));
     if let (Some(own), Some(wan), Some(false)) =
@@ -107,16 +111,18 @@ pub fn start(
     (settings.encryption.keyring, settings.journal) = (keyring, journal);
     let flags =
         "-serf-wan-bind or -serf-wan-port, or disable the gossip between datacenters with -serf-wan-port=-1";
-    let (pool, task) = match Pool::start(settings, stop) {
-        // Earlier versions did not use this port, so several servers on one host may have the same.
-        Err(StartError::Bind(refusal)) if !has_joins && !is_shortage(&refusal.error) => {
-            let error = membership::explain_start_error(&refusal.into(), flags);
-            tracing::warn!(error, "this server runs without the gossip between datacenters");
-            return Ok(None);
-        }
-        started => started.map_err(|error| membership::explain_start_error(&error, flags))?,
-    };
-    let wan = Wan { identity, name, address, pool, counters: MemberCounters::default(), tags };
+    let (pool, task) =
+        match Pool::start_with(settings, keeper.and_then(|keeper| keeper.control(Kind::Wan)), stop) {
+            // Earlier versions did not use this port, so several servers on one host may have the same.
+            Err(StartError::Bind(refusal)) if !has_joins && !is_shortage(&refusal.error) => {
+                let error = membership::explain_start_error(&refusal.into(), flags);
+                tracing::warn!(error, "this server runs without the gossip between datacenters");
+                return Ok(None);
+            }
+            started => started.map_err(|error| membership::explain_start_error(&error, flags))?,
+        };
+    let may_join = keeper.map(|keeper| keeper.may_join.clone());
+    let wan = Wan { identity, name, address, pool, counters: MemberCounters::default(), may_join };
     Ok(Some((Arc::new(wan), task)))
 }
 
@@ -135,6 +141,9 @@ pub async fn run(
         let Some(server) = cluster.server() else { return };
         // Other servers reject this one until its tags contain the ID of its datacenter.
         wan.announce_datacenter(server.wait_for_datacenter_id().await).await;
+        if let Some(may_join) = &wan.may_join {
+            may_join.cancelled().await;
+        }
         tokio::join!(
             wan.join(
                 &settings,
@@ -161,9 +170,9 @@ pub async fn run(
 impl Wan {
     /// Adds the ID of the datacenter to the tags of this server.
     async fn announce_datacenter(&self, datacenter_id: Uuid) {
-        let mut tags = self.tags.clone();
-        tags.insert(DATACENTER_ID.into(), datacenter_id.to_string().into());
-        if let Ok(Err(error)) = self.pool.set_tags(tags).await {
+        if let Ok(Err(error)) =
+            self.pool.set_tag(DATACENTER_ID.into(), Some(datacenter_id.to_string().into())).await
+        {
             tracing::error!(%error, "this server cannot connect to other datacenters");
         }
     }

@@ -15,6 +15,7 @@ use lictor_api::http::{
 };
 use lictor_catalog::{Coordinate, Text, View};
 use lictor_cluster::local::Cause;
+use lictor_gossip::Kind;
 use lictor_io::task::spawn_blocking;
 
 /// Error for requests about the pool between datacenters.
@@ -43,6 +44,10 @@ impl Agent for Shared {
         self.data_dir.clone()
     }
 
+    fn admission(&self) -> Option<Arc<lictor_admission::Context>> {
+        Some(self.this.upgrade()?.admission_context())
+    }
+
     fn backup(&self) -> Option<BackupStatus> {
         self.settings.backups.status()
     }
@@ -66,9 +71,13 @@ impl Agent for Shared {
 
     fn join(&self, address: String, wan: bool) -> Pending<'_, Result<(), String>> {
         Box::pin(async move {
+            let keeper =
+                self.keeper.as_deref().map(|keeper| (keeper, if wan { Kind::Wan } else { Kind::Lan }));
             match &self.wan {
-                _ if !wan => members::join(&self.membership.pool, self.membership.address(), &address).await,
-                Some(wan) => members::join(&wan.pool, wan.address, &address).await,
+                _ if !wan => {
+                    members::join(&self.membership.pool, self.membership.address(), &address, keeper).await
+                }
+                Some(wan) => members::join(&wan.pool, wan.address, &address, keeper).await,
                 None => Err(NO_WAN.into()),
             }
         })

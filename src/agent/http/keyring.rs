@@ -1,38 +1,59 @@
-//! Lists and changes the gossip keys of both pools. They start with the same key.
+//! Lists and changes the gossip keys of both pools.
+
+use futures_util::future::join_all;
 
 use crate::shared::Shared;
-use lictor_api::http::{KeyOperation, KeyReport, KeyScope};
-use lictor_gossip::{Key, Operation, Pool};
+use lictor_admission::secrets;
+use lictor_api::http::{Agent, KeyOperation, KeyReport, KeyScope};
+use lictor_catalog::Secret;
+use lictor_gossip::{Key, Kind, Operation, Pool, Report};
+use lictor_rpc::KeyringChange;
 
 impl Shared {
     /// Runs an operation on the members in `scope`.
     pub(crate) async fn change_keyring(&self, requested: KeyOperation, scope: KeyScope) -> Vec<KeyReport> {
-        let wan = self.wan.as_ref().map(|wan| (true, &wan.pool)).filter(|_| scope == KeyScope::BothPools);
-        let pools = wan.into_iter().chain([(false, &self.membership.pool)]);
-        let operation = operation(&requested);
-        let change = |(wan, pool): (bool, &Pool)| {
-            let (pool, operation) = (pool.clone(), operation.clone());
-            let datacenter = self.cluster.identity().datacenter.clone();
-            async move {
-                let report = change(&pool, operation, scope).await;
-                let failed = |fault| KeyReport { fault: Some(fault), ..KeyReport::default() };
-                KeyReport { wan, datacenter, ..report.unwrap_or_else(failed) }
-            }
+        let wan =
+            self.wan.as_ref().map(|wan| (Kind::Wan, &wan.pool)).filter(|_| scope == KeyScope::BothPools);
+        let pools = Vec::from_iter(wan.into_iter().chain([(Kind::Lan, &self.membership.pool)]));
+        let results = match self.run_key_operation(&requested, &pools, scope).await {
+            Ok(reports) => reports,
+            Err(fault) => vec![Err(fault); pools.len()],
         };
-        futures_util::future::join_all(pools.map(change)).await
+        let describe = |((kind, _), result): (&(Kind, &Pool), Result<Report, String>)| {
+            let failed = |fault| KeyReport { fault: Some(fault), ..KeyReport::default() };
+            let datacenter = self.cluster.identity().datacenter.clone();
+            KeyReport { wan: *kind == Kind::Wan, datacenter, ..result.map_or_else(failed, key_report) }
+        };
+        pools.iter().zip(results).map(describe).collect()
+    }
+
+    /// Returns the result for each pool.
+    async fn run_key_operation(
+        &self,
+        requested: &KeyOperation,
+        pools: &[(Kind, &Pool)],
+        scope: KeyScope,
+    ) -> Result<Vec<Result<Report, String>>, String> {
+        let operation = operation(requested)?;
+        if let Some((keeper, change)) =
+            self.keeper.as_ref().filter(|it| it.are_keys_managed()).zip(stored_change(&operation))
+        {
+            let context = self.admission().ok_or("this agent stops")?;
+            let reports = secrets::change_keyring(&context, keeper, change, pools).await?;
+            return Ok(reports.into_iter().map(Ok).collect());
+        }
+        let results = join_all(
+            pools.iter().map(|(_, pool)| pool.keyring(operation.clone(), scope == KeyScope::ThisAgent)),
+        )
+        .await;
+        Ok(results.into_iter().map(|result| result.map_err(|over| over.to_string())).collect())
     }
 }
 
-async fn change(
-    pool: &Pool,
-    operation: Result<Operation, String>,
-    scope: KeyScope,
-) -> Result<KeyReport, String> {
-    let report =
-        pool.keyring(operation?, scope == KeyScope::ThisAgent).await.map_err(|over| over.to_string())?;
+fn key_report(report: Report) -> KeyReport {
     let fault = report.error();
     let silent = report.silent.into_iter().map(|member| (member, "no response".into()));
-    Ok(KeyReport {
+    KeyReport {
         members: report.members,
         fault,
         messages: report.refused.into_iter().chain(silent).collect(),
@@ -40,7 +61,17 @@ async fn change(
         keys: report.keys,
         primary_keys: report.primary,
         ..KeyReport::default()
-    })
+    }
+}
+
+fn stored_change(operation: &Operation) -> Option<KeyringChange> {
+    let secret = |key: &Key| Secret(key.base64().into());
+    match operation {
+        Operation::Install(key) => Some(KeyringChange::Install(secret(key))),
+        Operation::Use(key) => Some(KeyringChange::Use(secret(key))),
+        Operation::Remove(key) => Some(KeyringChange::Remove(secret(key))),
+        Operation::List | Operation::Replace(_) => None,
+    }
 }
 
 fn operation(requested: &KeyOperation) -> Result<Operation, String> {

@@ -108,7 +108,11 @@ impl AuditedHandler {
         let action = &*action;
         let (method, token, object) = match action {
             _ if !self.inner.audit.is_on() => return None,
-            HostAction::Authorities | HostAction::Standing { .. } | HostAction::RemovedServers => {
+            // The log has the HTTP request that has caused a change of the keys.
+            HostAction::Authorities
+            | HostAction::Standing { .. }
+            | HostAction::RemovedServers
+            | HostAction::Keyring(_) => {
                 return None;
             }
             HostAction::Join { invitation, node: name, .. } => {
@@ -119,6 +123,9 @@ impl AuditedHandler {
                 let catalog = self.inner.server.raft().catalog();
                 let host = catalog.token_by_secret(&token.0).and_then(|token| token.host.as_ref());
                 (method, Some(token), host.map(|host| node(&host.node)).unwrap_or_default())
+            }
+            HostAction::Secrets(request) => {
+                ("RegisterHostKey", Some(request.token.as_ref()?), node(&request.node))
             }
             HostAction::Sign { token, node: name, .. } => ("SignHost", Some(token), node(name)),
         };

@@ -29,6 +29,11 @@ pub trait Agent: Send + Sync + 'static {
         None
     }
 
+    /// Returns the parts that hand out the secrets of invited hosts. `None` if the agent has none.
+    fn admission(&self) -> Option<Arc<lictor_admission::Context>> {
+        None
+    }
+
     /// Reloads the configuration. If it has an error, nothing changes.
     fn reload(&self) -> Pending<'_, Result<(), String>>;
 

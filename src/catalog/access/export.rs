@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
-    ANONYMOUS, AclRow, Policy, Role, TemplatedPolicy, token_rows::without_templates, version::WITH_TEMPLATES,
+    ANONYMOUS, AclRow, Policy, Role, TemplatedPolicy,
+    token_rows::without_templates,
+    version::{WITH_HOST_CHANGES, WITH_TEMPLATES},
 };
 use crate::{ACLS, Answer, Catalog, Export, RecordKey, Table, Text, command::write::Write, fold};
 
@@ -77,6 +79,14 @@ impl AclExport {
     /// default policy is `allow`. `wants_tokens` is also set if the tokens were denied, because the datacenter keeps its
     /// earlier copies of them.
     pub fn adapt_to(&mut self, version: u32, wants_tokens: bool, catalog: &Catalog) {
+        for row in self.rows.iter_mut().filter(|_| version < WITH_HOST_CHANGES) {
+            // Older servers would drop the key of a host, and then differ from the others.
+            if let AclRow::Token(token) = row
+                && token.host.as_ref().is_some_and(|host| host.agent.is_some())
+            {
+                Arc::make_mut(token).host.iter_mut().for_each(|host| Arc::make_mut(host).agent = None);
+            }
+        }
         if version >= WITH_TEMPLATES {
             return;
         }

@@ -25,6 +25,30 @@ pub struct HostIdentity {
     /// Whether the servers remove the host once it is gone.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_ephemeral: bool,
+    /// `None` until the host has run 0.2.0 or later.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub agent: Option<HostAgent>,
+    /// Whether this is the copy of the host's token that keeps its former secret valid during a rotation.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_former: bool,
+}
+
+/// What the agent of a host has last reported about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostAgent {
+    /// The start of the SHA-256 of its public key.
+    pub key: Uuid,
+    /// Whether the private key is in the data directory. It is lost with that, so the token can then register another one.
+    pub is_key_in_data: bool,
+    /// When the key was stored, in nanoseconds since 1970.
+    pub key_since: u64,
+    /// Index at which the key was stored.
+    pub key_index: u64,
+    /// Version of lictor.
+    pub version: Text,
+    /// End of its certificate, in seconds since 1970. 0 if it has none.
+    pub expires_secs: i64,
 }
 
 /// Maximum number of service names in an invitation. More are rejected.

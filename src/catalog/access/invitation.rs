@@ -7,7 +7,10 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{HostIdentity, Links, Policy, Secret, Token, checks::check_secret};
+use super::{
+    HostAgent, HostIdentity, KeyChange, Links, Policy, Secret, SecretsWrite, SharedSecrets, Token,
+    checks::check_secret, secrets::twin_accessor,
+};
 use crate::{
     Catalog, Mismatch, RecordKey, Text,
     acl::{Operation, Resource, Right},
@@ -57,6 +60,8 @@ pub struct AgentsAuthority {
     /// The key that encrypts gossip, so that a snapshot is enough to replace all servers. Empty if they were secured by
     /// hand.
     pub gossip_key: Secret,
+    #[serde(skip_serializing_if = "SharedSecrets::is_unused")]
+    pub shared: SharedSecrets,
     pub created: u64,
     pub modified: u64,
 }
@@ -99,6 +104,13 @@ pub enum HostWrite {
         accessor: Uuid,
         services: Arc<[Text]>,
     },
+    /// Stores what the host with this token has reported. `former_key` is the key that was stored when that was checked.
+    SetAgent {
+        accessor: Uuid,
+        agent: HostAgent,
+        former_key: Option<Uuid>,
+    },
+    Secrets(SecretsWrite),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -111,6 +123,9 @@ pub struct NewHost {
     pub replication: Option<(Uuid, Secret)>,
     /// Nanoseconds since 1970.
     pub now: u64,
+    /// `None` for a host with 0.1.0, and while a server has that version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub agent: Option<HostAgent>,
 }
 
 /// ID of the policy with what all hosts may read. Operators can change it, but not delete it.
@@ -215,13 +230,21 @@ impl Catalog {
         }
         (self.acls.authority, self.acls.invitations) =
             (current.acls.authority.clone(), current.acls.invitations.clone());
+        let is_managed = current.agents_authority().is_some_and(|it| !it.shared.gossip_keys.is_empty());
         let mut write = Write::new(self);
+        // The token that blocks a removed host may have been deleted since.
+        let is_gone = |token: &&Arc<Token>| {
+            is_managed && token.host.is_some() && current.token(token.accessor).is_none()
+        };
+        for accessor in Vec::from_iter(write.catalog.tokens().filter(is_gone).map(|token| token.accessor)) {
+            write.delete(RecordKey::AclTokens(accessor));
+        }
         for token in current.tokens().filter(|token| token.host.is_some()) {
             let former = write.catalog.token(token.accessor).cloned();
             let is_removed = |token: &Token| token.host.as_ref().is_some_and(|host| host.is_removed);
             if former.is_none() && write.catalog.token_by_secret(&token.secret.0).is_none()
                 || is_removed(token)
-                || former.as_ref().is_some_and(|former| has_other_services(former, token))
+                || former.as_ref().is_some_and(|former| is_outdated(former, token))
             {
                 let links = write.links_of(token);
                 write.put(Token { links, roles: Vec::new(), ..Token::clone(token) }, former.as_deref());
@@ -231,12 +254,10 @@ impl Catalog {
     }
 }
 
-fn has_other_services(former: &Token, current: &Token) -> bool {
-    former
-        .host
-        .as_ref()
-        .zip(current.host.as_ref())
-        .is_some_and(|(former, current)| !former.is_removed && former.services != current.services)
+fn is_outdated(former: &Token, current: &Token) -> bool {
+    former.host.as_ref().zip(current.host.as_ref()).is_some_and(|(former, current)| {
+        !former.is_removed && (former.services != current.services || former.agent != current.agent)
+    })
 }
 
 impl Write<'_> {
@@ -246,6 +267,10 @@ impl Write<'_> {
                 self.put(authority, None)
             }
             HostWrite::CreateAuthority(_) => {}
+            HostWrite::Secrets(write) => self.secrets(write)?,
+            HostWrite::SetAgent { accessor, agent, former_key } => {
+                self.set_agent(accessor, agent, former_key)?
+            }
             HostWrite::SetGossipKey(gossip_key) => {
                 let former = self.catalog.agents_authority().cloned().ok_or("there is no authority")?;
                 self.put(AgentsAuthority { gossip_key, ..AgentsAuthority::clone(&former) }, Some(&former));
@@ -273,7 +298,15 @@ impl Write<'_> {
             }
             HostWrite::First { datacenter, host } => {
                 if self.catalog.token_by_secret(&host.secret.0).is_none() {
+                    let key_change = self.catalog.agents_authority().map(|it| it.shared.key_change);
                     self.remove_host(&datacenter, &host.node, false);
+                    if host.agent.is_some() {
+                        // The hosts must still find this server with the key in the snapshot. They may have a higher number than that.
+                        self.change_authority(|AgentsAuthority { shared, .. }| {
+                            shared.key_change = key_change.unwrap_or_default();
+                            shared.number = shared.number.max(host.now / 1_000_000);
+                        });
+                    }
                     let (node, services) = (host.node.clone(), [Text::from("*")].into());
                     let identity = HostIdentity { node, datacenter, services, ..HostIdentity::default() };
                     self.add_host(HostIdentity { is_server: true, ..identity }, host);
@@ -299,6 +332,33 @@ impl Write<'_> {
         Some((token.clone(), host.clone()))
     }
 
+    fn set_agent(
+        &mut self,
+        accessor: Uuid,
+        agent: HostAgent,
+        former_key: Option<Uuid>,
+    ) -> Result<(), String> {
+        let (former, host) = self.current_host(accessor).ok_or("the host was removed")?;
+        let stored = host.agent.as_ref();
+        let same = stored.filter(|stored| stored.key == agent.key);
+        if stored.map(|stored| stored.key) != former_key
+            || same.is_none() && self.catalog.rotation().is_running()
+        {
+            return Err("the key of this host cannot be replaced now".into());
+        }
+        let (key_since, key_index) =
+            same.map_or((agent.key_since, self.index), |it| (it.key_since, it.key_index));
+        if same.is_none() && (host.is_server || stored.is_some()) {
+            self.announce(|_| {});
+        }
+        let agent = Some(HostAgent { key_since, key_index, ..agent });
+        self.put(
+            Token { host: Some(HostIdentity { agent, ..host }.into()), ..Token::clone(&former) },
+            Some(&former),
+        );
+        Ok(())
+    }
+
     fn retire(&mut self, accessor: Uuid, forget_at: u64) {
         let Some((_, host)) = self.current_host(accessor) else { return };
         self.remove_host(&host.datacenter, &host.node, false);
@@ -320,7 +380,7 @@ impl Write<'_> {
             ..HostIdentity::default()
         };
         match self.catalog.token_by_secret(&host.secret.0).map(|token| token.host.as_deref()) {
-            Some(Some(known)) if *known == identity => return Ok(()),
+            Some(Some(known)) if HostIdentity { agent: None, ..known.clone() } == identity => return Ok(()),
             Some(Some(known)) if known.invitation == id && !known.is_removed => {
                 return Err(format!("this host has used the invitation with the name {}", known.node));
             }
@@ -344,22 +404,40 @@ impl Write<'_> {
                 "{datacenter} has its first server already; invite further ones with -server"
             ));
         }
+        let shared = self.catalog.agents_authority().map(|it| &it.shared).filter(|_| host.agent.is_none());
+        if shared
+            .is_some_and(|it| !it.gossip_keys.is_empty() && (identity.is_server || it.rotation.is_running()))
+        {
+            return Err(
+                "this host has lictor 0.1.0; expected 0.2.0 or later for a server, and during a rotation"
+                    .into(),
+            );
+        }
         self.put(Invitation { uses_left: former.uses_left - 1, ..Invitation::clone(&former) }, Some(&former));
         self.add_host(identity, host);
         Ok(())
     }
 
     fn add_host(&mut self, identity: HostIdentity, host: NewHost) {
+        let shared = self.catalog.agents_authority().map(|it| it.shared.clone()).unwrap_or_default();
+        let agent = host.agent.map(|agent| HostAgent { key_since: host.now, key_index: self.index, ..agent });
+        match &agent {
+            // All hosts must know the keys of the servers. During a rotation, the servers must know all keys.
+            Some(_) if identity.is_server || shared.rotation.is_running() => self.announce(|_| {}),
+            None if shared.are_managed() => self.announce(|it| it.shared.has_old_hosts = true),
+            _ => {}
+        }
         let replication = host.replication.filter(|_| identity.is_server).map(|token| (token, true));
         for ((accessor, secret), is_for_replication) in
             [((host.accessor, host.secret), false)].into_iter().chain(replication)
         {
+            let agent = agent.clone().filter(|_| !is_for_replication);
             let purpose = if is_for_replication { "Replication at the host" } else { "Host" };
             let token = Token {
                 accessor,
                 secret,
                 description: format!("{purpose} {} in {}", identity.node, identity.datacenter).into(),
-                host: Some(HostIdentity { is_for_replication, ..identity.clone() }.into()),
+                host: Some(HostIdentity { is_for_replication, agent, ..identity.clone() }.into()),
                 created_at: host.now,
                 ..Token::default()
             };
@@ -393,6 +471,14 @@ impl Write<'_> {
     pub(super) fn remove_host(&mut self, datacenter: &str, node: &str, returns_use: bool) {
         for former in self.catalog.host_tokens(datacenter, node).cloned().collect::<Vec<_>>() {
             let Some(host) = former.host.as_deref() else { continue };
+            let twin = self.catalog.token(twin_accessor(former.accessor));
+            if twin.and_then(|twin| twin.host.as_ref()).is_some_and(|twin| twin.is_former) {
+                self.delete(RecordKey::AclTokens(twin_accessor(former.accessor)));
+            }
+            if self.catalog.agents_authority().is_some_and(|it| !it.shared.gossip_keys.is_empty()) {
+                let needed = if host.is_ephemeral { KeyChange::Daily } else { KeyChange::Now };
+                self.change_authority(|it| it.shared.key_change = it.shared.key_change.max(needed));
+            }
             let invitation = self.catalog.invitation(host.invitation).cloned();
             let is_returned = returns_use && !host.is_for_replication;
             if let Some(former) = invitation.filter(|it| is_returned && it.returns_left > 0) {

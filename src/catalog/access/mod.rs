@@ -21,8 +21,10 @@ mod export;
 mod host;
 mod invitation;
 mod needs;
+mod privileged;
 mod records;
 mod refusal;
+mod secrets;
 mod tables;
 mod templated;
 mod token_rows;
@@ -44,7 +46,7 @@ use checks::check_auth_method;
 pub use authorization::{Authorization, Denied, ReadScope, TokenError};
 pub use authorize::Authorizers;
 pub use export::{AclDifference, AclExport, AclId};
-pub use host::{HostIdentity, check_host_name, host_services};
+pub use host::{HostAgent, HostIdentity, check_host_name, host_services};
 pub use invitation::{
     AgentsAuthority, HOSTS_POLICY, HostRole, HostWrite, Invitation, NewHost, UNKNOWN_INVITATION,
 };
@@ -53,6 +55,7 @@ pub use records::{
     AuthMethod, BindingRule, Links, NodeIdentity, Policy, Role, Secret, ServiceIdentity, Token,
 };
 pub use refusal::AclRefusal;
+pub use secrets::{GossipKey, KeyChange, LockOut, Rotation, RotationStep, SecretsWrite, SharedSecrets};
 pub use templated::{PolicyTemplate, TemplatedPolicy};
 pub(crate) use version::WITH_HOST_CHANGES;
 pub use write::{AclWrite, Bootstrap, CloneToken, Link, RoleWrite, TokenWrite};

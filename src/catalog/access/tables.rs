@@ -21,6 +21,8 @@ pub struct TokenLookups {
     /// Tokens of hosts that were not removed, by datacenter and node.
     pub by_host: imbl::OrdSet<(Key, Key, Uuid)>,
     pub of_removed_hosts: imbl::OrdSet<Uuid>,
+    /// The own tokens of the servers that were not removed.
+    pub of_servers: imbl::OrdSet<Uuid>,
     /// Number of tokens with templated policies.
     pub with_templates: usize,
 }
@@ -137,7 +139,10 @@ impl Lookups<Token> for TokenLookups {
         self.by_expiry.extend(token.expires_at.map(|at| (at, token.accessor)));
         match token.host.as_deref() {
             Some(host) if host.is_removed => self.of_removed_hosts.extend([token.accessor]),
+            Some(host) if host.is_former => {}
             Some(host) => {
+                self.of_servers
+                    .extend((host.is_server && !host.is_for_replication).then_some(token.accessor));
                 self.by_host.extend([(fold_key(&host.datacenter), fold_key(&host.node), token.accessor)])
             }
             None => {}
@@ -151,6 +156,7 @@ impl Lookups<Token> for TokenLookups {
         self.with_templates -= usize::from(!token.links.templated.is_empty());
         if let Some(host) = &token.host {
             self.of_removed_hosts.remove(&token.accessor);
+            self.of_servers.remove(&token.accessor);
             self.by_host.remove(&(fold_key(&host.datacenter), fold_key(&host.node), token.accessor));
         }
         if let Some(at) = token.expires_at {

@@ -8,7 +8,7 @@ use crate::AnyRecord;
 const FIRST: u32 = 4;
 /// The version that introduced templated policies, binding rules for policies, and logins from Kubernetes.
 pub(super) const WITH_TEMPLATES: u32 = 7;
-/// The version that introduced ephemeral hosts, and changes of the services of a host.
+/// The version that introduced ephemeral hosts, changes of the services of a host, the keys of hosts, and rotations.
 pub(crate) const WITH_HOST_CHANGES: u32 = 8;
 
 fn version_if(is_new: bool) -> u32 {
@@ -77,7 +77,14 @@ impl HostWrite {
     pub(crate) fn version(&self) -> u32 {
         match self {
             HostWrite::Invite { invitation, .. } if invitation.is_ephemeral => WITH_HOST_CHANGES,
-            HostWrite::Retire { .. } | HostWrite::SetServices { .. } => WITH_HOST_CHANGES,
+            HostWrite::CreateAuthority(authority) if !authority.shared.is_unused() => WITH_HOST_CHANGES,
+            HostWrite::Join { host, .. } | HostWrite::First { host, .. } if host.agent.is_some() => {
+                WITH_HOST_CHANGES
+            }
+            HostWrite::Retire { .. }
+            | HostWrite::SetServices { .. }
+            | HostWrite::SetAgent { .. }
+            | HostWrite::Secrets(_) => WITH_HOST_CHANGES,
             HostWrite::CreateAuthority(_)
             | HostWrite::SetGossipKey(_)
             | HostWrite::Invite { .. }

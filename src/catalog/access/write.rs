@@ -180,7 +180,9 @@ impl Write<'_> {
             AclWrite::DeleteToken { accessor, .. } => {
                 let host = self.catalog.token(accessor).and_then(|token| token.host.clone());
                 // The certificate of a host must end with its token.
-                let Some(host) = host.filter(|host| !host.is_removed && !host.is_for_replication) else {
+                let Some(host) =
+                    host.filter(|host| !host.is_removed && !host.is_for_replication && !host.is_former)
+                else {
                     return Ok(self.delete(RecordKey::AclTokens(accessor)));
                 };
                 self.remove_host(&host.datacenter, &host.node, false);
@@ -424,7 +426,7 @@ impl Write<'_> {
         Ok(Answer::Done)
     }
 
-    fn delete_auth_method(&mut self, name: &Text, only_local: bool) -> Answer {
+    pub(super) fn delete_auth_method(&mut self, name: &Text, only_local: bool) -> Answer {
         if self.delete(RecordKey::AclAuthMethods(name.clone())) == Answer::NotDone {
             return Answer::NotDone;
         }

@@ -95,14 +95,14 @@ impl Catalog {
         let all = pieces.iter().flat_map(|piece| piece.iter().cloned()).map(Ok::<Row, Mismatch>);
         let mut restored = Catalog::from_rows(all).map_err(|fault| Refusal::NoCatalog(fault.to_string()))?;
         restored.keep_config_entries(self)?;
-        let has_tokens = restored.acl_reset_index().is_some();
+        let has_tokens = restored.acl_reset_index().is_some() && !restored.has_replaced_secrets(self);
         restored.keep_hosts(self);
         let (index, datacenter_id) = (restored.index.max(self.index + 1), self.datacenter_id);
         restored.restore_ca(self, index);
         // Secondary DNS servers would ignore the lower serial of the archive.
         restored.zone_versions = self.zone_versions.take();
         // An archive without tokens must not remove the existing ones, because any client could then bootstrap the ACLs
-        // again.
+        // again. An archive from before a rotation must not bring any secret back.
         let acls = if has_tokens { restored.acls.clone() } else { take(&mut self.acls) };
         *self = Catalog { index, datacenter_id, staging: None, acls, restore_index: index, ..restored };
         Ok(())

@@ -295,6 +295,13 @@ impl Client {
         self
     }
 
+    /// Sends another token from now on, and returns the former one.
+    pub fn replace_token(&mut self, token: &str) -> String {
+        let former = self.token().to_string();
+        self.token = HeaderValue::from_str(&token.replace(char::is_control, "?")).ok();
+        former
+    }
+
     /// Returns a client for another agent than that of the command. Environment variables are not used.
     ///
     /// # Errors

@@ -40,10 +40,14 @@ struct Host {
     version: String,
     status: String,
     last_contact: Option<String>,
+    expires: Option<String>,
+    key_since: Option<String>,
 }
 
 /// Time limit for the response of a datacenter.
 const DATACENTER_WAIT: Duration = Duration::from_secs(10);
+const HEAD: &str = "Node\tDatacenter\tRole\tVersion\tStatus\tLast contact\tExpires\tServices";
+
 const NEEDS_UPGRADE: &str = "this agent and the servers need lictor 0.2.0";
 
 pub async fn hosts(client: Client, flags: Hosts) -> Outcome {
@@ -94,8 +98,7 @@ async fn list(client: &Client, datacenters: &[String], node: Option<&str>, outpu
     if output.is_json() && errors.len() < datacenters.len() {
         print_json(&serde_json::to_vec(&hosts).unwrap_or_default())?;
     } else if !hosts.is_empty() {
-        let head = "Node\tDatacenter\tRole\tVersion\tStatus\tLast contact\tServices".to_string();
-        print(table(&Vec::from_iter([head].into_iter().chain(hosts.iter().map(line)))))?;
+        print(table(&Vec::from_iter([HEAD.into()].into_iter().chain(hosts.iter().map(line)))))?;
     } else if errors.is_empty() {
         print_error("No host has joined with an invitation.");
     }
@@ -111,7 +114,22 @@ fn line(host: &Host) -> String {
         _ => host.last_contact.as_deref().unwrap_or("unknown"),
     };
     let (version, services) = (or_dash(&host.version), or_dash(&host.services.join(",")));
-    format!("{node}\t{datacenter}\t{role}\t{version}\t{status}\t{contact}\t{services}")
+    let expires =
+        or_dash(host.expires.as_deref().and_then(|time| time.split('T').next()).unwrap_or_default());
+    format!("{node}\t{datacenter}\t{role}\t{version}\t{status}\t{contact}\t{expires}\t{services}")
+}
+
+/// Prints all hosts with the time of their keys, the newest last. An intruder's host or key would be among those.
+pub(super) async fn print_for_approval(client: &Client, datacenters: &[String]) -> Outcome {
+    let found = join_all(datacenters.iter().map(|name| read(client, name, None))).await;
+    let found: Vec<_> = found.into_iter().collect::<Result<_, _>>().map_err(Failure::new)?;
+    let mut hosts = Vec::from_iter(found.into_iter().flatten());
+    hosts.sort_by(|a, b| a.key_since.cmp(&b.key_since));
+    let line = |Host { node, datacenter, role, status, key_since, .. }: &Host| {
+        format!("{node}\t{datacenter}\t{role}\t{status}\t{}", key_since.as_deref().unwrap_or("-"))
+    };
+    let head = "Node\tDatacenter\tRole\tStatus\tKey since".to_string();
+    print(table(&Vec::from_iter([head].into_iter().chain(hosts.iter().map(line)))))
 }
 
 async fn change(client: &Client, datacenter: &str, node: &str, services: &str) -> Outcome {

@@ -14,7 +14,7 @@ pub fn keygen() -> Outcome {
     print(new_key().map_err(Failure::new)?)
 }
 
-pub fn new_key() -> Result<String, &'static str> {
+fn new_key() -> Result<String, &'static str> {
     let mut key = [0; KEY_BYTES];
     SystemRandom::new().fill(&mut key).map_err(|_| "Error reading random data: the system gives none")?;
     Ok(BASE64_STANDARD.encode(key))

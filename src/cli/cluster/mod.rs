@@ -7,4 +7,6 @@ pub mod keygen;
 pub mod keyring;
 pub mod members;
 pub mod remove;
+pub mod rotate;
 pub mod rtt;
+mod secrets;

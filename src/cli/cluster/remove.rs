@@ -6,10 +6,14 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
-use super::invite::datacenters;
+use super::{
+    invite::datacenters,
+    secrets::{self, Secrets},
+};
 use crate::{
-    client::{Client, Request},
+    client::{Client, ClientError, Request},
     failure::{Failure, Outcome, ResultExt},
     output::{count, print, print_error, report, value_text},
 };
@@ -38,7 +42,11 @@ const CHANGE_KEY: &str = "  export CONSUL_HTTP_TOKEN_FILE=/etc/lictor.d/keys/adm
   key=$(lictor keygen); lictor keyring -install $key; lictor keyring -use $key
   lictor keyring -list; lictor keyring -remove OLD_KEY";
 const SERVER: &str = "A server knows all secrets: its data directory has all tokens, and in the primary datacenter the keys of the authorities. Erase it, and its backups.
-If a stranger may have read them, see \"A stolen server\" in docs/invitations.md.";
+If a stranger may have read them, run `sudo lictor rotate`.";
+
+/// Longest wait for a change of the gossip key. It goes on without the command.
+const KEY_WAIT: Duration = Duration::from_secs(25);
+const KEY_INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for the response of another datacenter.
 const DATACENTER_WAIT: Duration = Duration::from_secs(5);
 
@@ -61,8 +69,8 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>) ->
     let own_node = value_text(&agent["Config"]["NodeName"]);
     let removal = Removal::new(node, datacenter.as_deref(), &own_node, &own).map_err(refusal)?;
     let datacenter = &removal.datacenter;
-    let entry = Request::get(format!("/v1/catalog/node/{node}")).with("dc", datacenter);
-    let is_in_catalog = client.read::<Value>(entry).await.is_ok_and(|entry| !entry.is_null());
+    let entry = || Request::get(format!("/v1/catalog/node/{node}")).with("dc", datacenter);
+    let is_in_catalog = client.read::<Value>(entry()).await.is_ok_and(|entry| !entry.is_null());
 
     // Take a server out of Raft, and then end the tokens of the host.
     let peers = peers(client, datacenter).await;
@@ -86,11 +94,11 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>) ->
     });
 
     // Delete its member, if it has one, and its node.
-    let leave = match removal.is_local {
+    let leave = || match removal.is_local {
         true => Request::put(format!("/v1/agent/force-leave/{node}")),
         false => Request::put(format!("/v1/agent/force-leave/{node}.{datacenter}")).with("wan", "1"),
     };
-    let _status = client.send(leave.with("prune", "1")).await;
+    let _status = client.send(leave().with("prune", "1")).await;
     let body = json!({"Datacenter": datacenter, "Node": node}).to_string();
     match client.ok(Request::put("/v1/catalog/deregister").body(body)).await {
         Ok(_) => report(format!("Removed {node} with its services from {datacenter}.")),
@@ -105,7 +113,56 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>) ->
     if was_peer || role == "server" {
         report(SERVER);
     }
-    if ending.knows_gossip_key { print(format_args!("{GOSSIP}\n{CHANGE_KEY}")) } else { Ok(()) }
+    if !ending.knows_gossip_key {
+        return Ok(());
+    }
+    follow_key_change(client, was_invited, GOSSIP).await?;
+    // An agent that still runs has refuted its leave. Without the new key, it would now count as failed.
+    if was_invited && client.read::<Value>(entry()).await.is_ok_and(|entry| entry.is_null()) {
+        let _status = client.send(leave().with("prune", "1")).await;
+    }
+    Ok(())
+}
+
+/// Waits until the servers have replaced the gossip key. If they do not do that, it prints `advice` and the commands for it.
+async fn follow_key_change(client: &Client, was_invited: bool, advice: &str) -> Outcome {
+    let deadline = Instant::now() + KEY_WAIT;
+    let by_hand = || print(format_args!("{advice}\n{CHANGE_KEY}"));
+    let Ok(secrets) = Secrets::find(client).await else { return by_hand() };
+    loop {
+        match secrets.read(client).await {
+            Err(ClientError::Status(400..500, _)) => return by_hand(),
+            Ok(overview) if !overview.invited => return by_hand(),
+            Ok(overview) if !overview.old_hosts.is_empty() => {
+                return print(format_args!(
+                    "The gossip key is unchanged, so it can still be used to pose as any host. The servers change it once all hosts can fetch the new one from them.\nThis waits for {}. Upgrade them to 0.2.0, or remove them.",
+                    secrets::list(&overview.obstacles())
+                ));
+            }
+            // Other members refuse an agent without an invitation.
+            Ok(overview) if overview.managed && !was_invited => return Ok(()),
+            Ok(overview) if overview.managed && overview.key_change_waits => {
+                return print("The gossip key changes within a day, as for all ephemeral hosts.");
+            }
+            Ok(it)
+                if it.managed
+                    && !it.key_change_due
+                    && it.awaited_hosts.is_empty()
+                    && it.awaited_datacenters.is_empty() =>
+            {
+                return print(
+                    "The gossip key has changed. A host that is off gets the new one when it returns.",
+                );
+            }
+            _ if Instant::now() < deadline => sleep(KEY_INTERVAL).await,
+            _ => {
+                let awaited = secrets::awaited(client, &secrets).await;
+                return print(format_args!(
+                    "The gossip key has not changed yet. That goes on by itself, and waits for {awaited}."
+                ));
+            }
+        }
+    }
 }
 
 async fn remove_datacenter(client: &Client, name: &str, is_confirmed: bool) -> Outcome {
@@ -145,7 +202,7 @@ async fn remove_datacenter(client: &Client, name: &str, is_confirmed: bool) -> O
     known.retain(|other| other != name);
     warn_of_datacenters(client, &known).await;
     report(SERVER);
-    print(format_args!("{DATACENTER_GOSSIP}\n{CHANGE_KEY}"))
+    follow_key_change(client, true, DATACENTER_GOSSIP).await
 }
 
 /// Names the datacenters in which the token of a removed host may still work.

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io,
+    io::{self, Read},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
@@ -10,6 +10,7 @@ use std::{
 use nix::libc;
 use serde::{Deserialize, Serialize};
 
+use lictor_admission::secrets::{SECRETS_FILE, Stored};
 use lictor_config::{Config, Flags, load};
 use lictor_io::{host, plain_text::read_small_text};
 
@@ -41,6 +42,7 @@ pub const KEYS: &str = "keys";
 pub const AUTHORITY: &str = "keys/ca.pem";
 pub const HOST: &str = "keys/host.json";
 pub const HOST_TOKEN: &str = "keys/host.token";
+pub const HOST_KEY: &str = "keys/host.key";
 pub const ADMIN_TOKEN: &str = "keys/admin.token";
 /// The file in the data directory in which an agent says what it waits for.
 pub const STANDBY_FILE: &str = "standby";
@@ -81,7 +83,12 @@ impl Layout {
 
     /// Returns the token in a file. A damaged one does not count as missing.
     pub fn token(&self, name: &str) -> Option<String> {
-        Some(String::from_utf8_lossy(&fs::read(self.file(name)).ok()?).trim().to_string())
+        let written = String::from_utf8_lossy(&fs::read(self.file(name)).ok()?).trim().to_string();
+        // After a rotation, only the agent has the token of its host.
+        let rotated = (name == HOST_TOKEN)
+            .then(|| stored_secrets(&self.data).token.0)
+            .filter(|token| !token.is_empty());
+        Some(rotated.map_or(written, |token| token.to_string()))
     }
 
     /// Returns the files of this host, if the user may read them.
@@ -110,6 +117,20 @@ impl Layout {
         let of_agent = |data: PathBuf| Layout { config: data.join(OWN_CONFIG), data };
         [of_init, of_agent(data.clone()), of_agent(data.join(lictor_consul::data_dir::OWN))]
     }
+}
+
+/// Returns what the agent has fetched from the servers. A file that cannot be read counts as empty.
+pub fn stored_secrets(data_dir: &Path) -> Stored {
+    read_data(data_dir, SECRETS_FILE).and_then(|bytes| Stored::parse(&bytes)).unwrap_or_default()
+}
+
+/// Returns a file of the data directory. The agent's user owns that, so root follows no link there.
+pub fn read_data(data_dir: &Path, name: &str) -> Option<Vec<u8>> {
+    /// The secrets of a server have 40 bytes for each host.
+    const BYTES_MAX: u64 = 16 << 20;
+    let mut bytes = Vec::new();
+    open_without_link(&data_dir.join(name)).ok()??.take(BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    Some(bytes)
 }
 
 /// Opens a file or a directory for reading. Returns `None` if it is missing, a link, or a socket.

@@ -2,7 +2,7 @@
 
 pub mod at_start;
 pub mod layout;
-mod permissions;
+pub mod permissions;
 mod reach;
 mod render;
 pub mod reset;
@@ -23,7 +23,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::{
-    layout::{ADMIN_TOKEN, CONFIG, Layout, SECRETS},
+    layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST_KEY, Layout, SECRETS, read_data, stored_secrets},
     render::Own,
     servers::own_client,
     setup::{Before, Origin, Setup},
@@ -36,10 +36,13 @@ use super::{
     inspect::problems::Problem,
     output::{print_error, report},
 };
-use lictor_admission::InvitationLine;
+use lictor_admission::{
+    InvitationLine,
+    secrets::{HostKey, KEY_FILE},
+};
 use lictor_catalog::HostRole;
 use lictor_config::{Config, Flags, UNPROTECTED_KEY, load, parse_flags};
-use lictor_io::{host, net::reachable_address};
+use lictor_io::{atomic_file, host, net::reachable_address};
 
 #[derive(Args)]
 pub struct Init {
@@ -115,6 +118,12 @@ async fn run(flags: Init) -> Outcome {
             return Err(failed(setup.take_back(before, &format!("{error}{log}")).await));
         }
     };
+    if before.is_none() {
+        // The agent may have started for the first time since its upgrade.
+        keep_key(&setup.layout)
+            .and_then(|()| permissions::apply(&setup.layout, setup.owner))
+            .map_err(failed)?;
+    }
     let is_running = client.is_some();
     if let Some(client) = client.filter(|_| connects_dns) {
         let kept = "The agent runs, but programs of this host do not find it yet. Run the same command again, or `lictor dns install -apply`.";
@@ -232,7 +241,23 @@ fn repair(setup: &Setup, flags: &Init) -> Result<(), String> {
             ignored.join(", ")
         ));
     }
+    keep_key(&setup.layout)?;
+    if let Some(authorities) = stored_secrets(&setup.layout.data).rotated_authorities() {
+        atomic_file::write(&setup.layout.file(AUTHORITY), authorities.as_bytes())?;
+    }
     permissions::apply(&setup.layout, setup.owner)
+}
+
+/// Gives a host of 0.1.0 a key that outlasts its data directory. That is the one of its agent, which can write nowhere else.
+fn keep_key(layout: &Layout) -> Result<(), String> {
+    let path = layout.file(HOST_KEY);
+    match read_data(&layout.data, KEY_FILE).filter(|_| !path.exists()) {
+        Some(bytes) => atomic_file::write(
+            &path,
+            HostKey::parse(String::from_utf8_lossy(&bytes).into())?.pem().as_bytes(),
+        ),
+        None => Ok(()),
+    }
 }
 
 /// Starts the unit, and waits until the agent is healthy. Returns `None` if there is no unit, and no agent runs.
@@ -322,7 +347,7 @@ fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bo
             admin.display()
         ));
         lines.push(format!(
-            "  {sudo}lictor join ADDRESS            # any client agent, if this host has a new address"
+            "  {sudo}lictor join ADDRESS            # on any client agent, if this host has a new ADDRESS"
         ));
         lines.push(format!("  {sudo}lictor remove NAME             # each lost server with another name"));
         lines.push(format!("  {sudo}lictor invite -server -uses 2"));

@@ -12,7 +12,9 @@ use std::{
 };
 
 use super::{
-    layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_TOKEN, KEYS, Layout, SECRETS, open_without_link},
+    layout::{
+        ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, KEYS, Layout, SECRETS, open_without_link,
+    },
     user::User,
 };
 use lictor_io::atomic_file::{self, with_path};
@@ -32,6 +34,7 @@ pub fn apply(layout: &Layout, agent: Option<User>) -> Result<(), String> {
         (HOST_TOKEN, 0o600, root),
         (ADMIN_TOKEN, 0o600, root),
         (SECRETS, 0o600, agent),
+        (HOST_KEY, 0o600, agent),
     ] {
         change(&layout.file(name), |_| mode, owner)?;
     }

@@ -122,7 +122,7 @@ pub fn secrets(joined: &Joined, token: &str) -> String {
     format!(
         r#"# Written by `lictor init`. Only root and the agent may read this file.
 
-# The first key for gossip. After `lictor keyring`, the agent uses those in its data directory.
+# The first key for gossip. The agent keeps later keys in its data directory, and after `lictor rotate` also its tokens.
 encrypt = {key}
 
 acl {{

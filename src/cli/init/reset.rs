@@ -11,7 +11,7 @@ use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_TOKEN, KEYS, Layout, OWN_CONFIG, SECRETS},
+    layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, KEYS, Layout, OWN_CONFIG, SECRETS},
     servers::{Servers, own_client},
     setup::entries,
     unit,
@@ -63,7 +63,7 @@ enum Departure {
 
 /// The names of everything that an agent stores in its data directory, without their extensions. The format comes last,
 /// because a directory without it must have no other data.
-const AGENT_FILES: [&str; 24] = [
+const AGENT_FILES: [&str; 26] = [
     "acl-tokens",
     "address",
     "agent",
@@ -75,6 +75,8 @@ const AGENT_FILES: [&str; 24] = [
     "first-server",
     "from-consul",
     "health-report",
+    "host",
+    "host-secrets",
     "mesh",
     "node-id",
     "quarantine",
@@ -291,7 +293,7 @@ fn agent_file(path: &Path) -> Option<usize> {
 
 /// Removes the files of `lictor init`. The file that marks the host as set up goes last, so that a reset can be repeated.
 fn remove_config(layout: &Layout) -> Result<(), String> {
-    for name in [SECRETS, HOST_TOKEN, AUTHORITY, CONFIG, HOST] {
+    for name in [SECRETS, HOST_TOKEN, HOST_KEY, AUTHORITY, CONFIG, HOST] {
         atomic_file::remove(&layout.file(name))?;
     }
     // The directory stays if it has `admin.token`.

@@ -10,7 +10,7 @@ use std::{
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::layout::Layout;
+use super::layout::{Layout, stored_secrets};
 use crate::client::Client;
 use lictor_admission::standing;
 use lictor_catalog::Secret;
@@ -54,13 +54,16 @@ impl Servers {
         }
         let settings = &config.agent.reloadable;
         let certificates = Arc::new(Tls::from(Loaded::load(&settings.tls)?));
+        let stored = stored_secrets(data_dir);
+        stored.apply_trust(&certificates);
+        let rotated = Some(stored.token).filter(|token| !token.0.is_empty());
         let tls = AgentTls::new(certificates, &settings.dns.domain, &config.datacenter.as_str().into());
         // Root must not create a file in the directory of the agent.
         let has_id = data_dir.join("node-id").exists();
         Ok(Servers {
             addresses: known,
             connector: Connector { local_address: Ipv4Addr::UNSPECIFIED.into(), tls: Some(tls) },
-            token: settings.tokens[TokenPurpose::Agent as usize].clone(),
+            token: rotated.unwrap_or_else(|| settings.tokens[TokenPurpose::Agent as usize].clone()),
             node_id: node_id(has_id.then_some(data_dir), config.node_id)?,
         })
     }

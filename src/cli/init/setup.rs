@@ -8,19 +8,22 @@ use std::{
 use uuid::Uuid;
 
 use super::{
-    layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_TOKEN, HostFile, KEYS, Layout, SECRETS},
+    layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, HostFile, KEYS, Layout, SECRETS},
     permissions::{self, set_mode},
     render::{self, Own},
     user::User,
 };
 use crate::{
     agent::address::{self, ADDRESS_FILE},
-    cluster::keygen::new_key,
     output::report,
 };
 use lictor_admission::{
-    InvitationLine, SEED_FILE, SNAPSHOT_FILE, Seed, authority::create_agents_authority, client,
+    InvitationLine, SEED_FILE, SNAPSHOT_FILE, Seed,
+    authority::create_first_authority,
+    client,
     decide::address::Choice,
+    secrets::HostKey,
+    standing::{SERVERS_FILE, store_first_servers},
 };
 use lictor_catalog::{HostRole, Invitation, Secret, check_host_name};
 use lictor_cluster::data_dir::BACKUPS_DIRECTORY;
@@ -110,13 +113,21 @@ impl Setup {
         let own: &[&str] = match host {
             Some(_) if may_resume => &[],
             Some(_) => &[SECRETS],
-            None => &[SECRETS, AUTHORITY, HOST_TOKEN],
+            None => &[SECRETS, AUTHORITY, HOST_TOKEN, HOST_KEY],
         };
         let is_state = |path: &PathBuf| {
             path != config
-                && !["format", "lock", ADDRESS_FILE, SEED_FILE, SNAPSHOT_FILE, BACKUPS_DIRECTORY]
-                    .iter()
-                    .any(|name| path.ends_with(name))
+                && ![
+                    "format",
+                    "lock",
+                    ADDRESS_FILE,
+                    SEED_FILE,
+                    SERVERS_FILE,
+                    SNAPSHOT_FILE,
+                    BACKUPS_DIRECTORY,
+                ]
+                .iter()
+                .any(|name| path.ends_with(name))
         };
         let obstacle = own.iter().map(|name| self.layout.file(name)).find(|path| path.exists());
         let obstacle =
@@ -153,14 +164,16 @@ impl Setup {
     /// Writes all files. After an error, nothing is left, unless the error says so.
     pub async fn create(&self, before: &Before) -> Result<Joined, String> {
         let is_resumed = self.layout.host().is_some_and(|host| host.invitation == self.invitation());
-        let token = self.prepare(before, is_resumed).inspect_err(|_| self.remove_files(before))?;
+        let (token, key) = self.prepare(before, is_resumed).inspect_err(|_| self.remove_files(before))?;
         let (joined, authorities) = match &self.origin {
             Origin::First { datacenter, snapshot } => {
                 self.first(datacenter, snapshot.as_deref()).inspect_err(|_| self.remove_files(before))?
             }
             Origin::Invited(line) => {
                 let (node, token) = (self.own.node.as_str().into(), Secret(token.as_str().into()));
-                match client::send(line, HostAction::Join { invitation: line.secret, node, token }).await {
+                let join =
+                    HostAction::Join { invitation: line.secret, node, token, agent: Some(key.agent()) };
+                match client::send(line, join).await {
                     Ok((HostResponse::Joined(joined), authorities)) => (*joined, authorities),
                     Ok(_) => return Err(self.unsure("a server has sent an unexpected response")),
                     Err(error) if error.is_unsure || is_resumed && !error.is_final => {
@@ -199,8 +212,8 @@ impl Setup {
         )
     }
 
-    /// Stores the secret of this host, before any server knows it.
-    fn prepare(&self, before: &Before, is_resumed: bool) -> Result<String, String> {
+    /// Stores the token and the key of this host, before any server knows them.
+    fn prepare(&self, before: &Before, is_resumed: bool) -> Result<(String, HostKey), String> {
         if let Some(former) = &before.former_token {
             fs::rename(self.layout.file(ADMIN_TOKEN), former).map_err(atomic_file::with_path(former))?;
             report(format!("The former admin.token is now {}.", former.display()));
@@ -222,11 +235,17 @@ impl Setup {
             self.layout.token(HOST_TOKEN).filter(|_| is_resumed).unwrap_or_else(|| random::id().to_string());
         let host = HostFile { invitation: self.invitation(), http_addr: self.http_addr.clone() };
         if !is_resumed {
-            atomic_file::remove(&self.layout.file(HOST_TOKEN))?;
+            [HOST_TOKEN, HOST_KEY]
+                .iter()
+                .try_for_each(|name| atomic_file::remove(&self.layout.file(name)))?;
         }
+        let stored = atomic_file::read(&self.layout.file(HOST_KEY))?;
+        let key = stored
+            .map_or_else(HostKey::create, |bytes| HostKey::parse(String::from_utf8_lossy(&bytes).into()))?;
         self.write(HOST, &serde_json::to_string(&host).map_err(|error| error.to_string())?)?;
         self.write(HOST_TOKEN, &format!("{token}\n"))?;
-        Ok(token)
+        self.write(HOST_KEY, key.pem())?;
+        Ok((token, key))
     }
 
     fn first(&self, datacenter: &str, snapshot: Option<&Path>) -> Result<(Joined, String), String> {
@@ -234,10 +253,7 @@ impl Setup {
         let authority = match snapshot {
             None => {
                 self.write(ADMIN_TOKEN, &format!("{}\n", management.0))?;
-                lictor_catalog::AgentsAuthority {
-                    gossip_key: Secret(new_key()?.into()),
-                    ..create_agents_authority()?
-                }
+                create_first_authority(datacenter)?
             }
             Some(path) => {
                 let bytes = fs::read(path).map_err(atomic_file::with_path(path))?;
@@ -259,7 +275,7 @@ impl Setup {
             gossip_key: authority.gossip_key.clone(),
             ..Joined::default()
         };
-        let certificate = authority.certificate.to_string();
+        let certificate = format!("{}{}", authority.certificate, authority.shared.rotation.other_authority);
         Seed { authority: Some(authority), management }.write(&self.layout.data)?;
         Ok((joined, certificate))
     }
@@ -268,6 +284,8 @@ impl Setup {
     fn write_config(&self, joined: &Joined, authorities: &str, token: &str) -> Result<(), String> {
         if joined.role == HostRole::Datacenter {
             Seed::default().write(&self.layout.data)?;
+        } else if let Origin::Invited(line) = &self.origin {
+            store_first_servers(&self.layout.data, &line.servers)?;
         }
         self.write(AUTHORITY, authorities)?;
         self.write(SECRETS, &render::secrets(joined, token))?;
@@ -284,7 +302,7 @@ impl Setup {
     /// Removes as much as possible. The error of the setup matters more than one of this function.
     fn remove_files(&self, before: &Before) {
         self.remove_except_token(before);
-        for name in [HOST_TOKEN, HOST] {
+        for name in [HOST_TOKEN, HOST_KEY, HOST] {
             let _is_gone = fs::remove_file(self.layout.file(name));
         }
         before.missing.iter().for_each(|directory| drop(fs::remove_dir(directory)));

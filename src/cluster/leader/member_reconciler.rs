@@ -368,6 +368,8 @@ impl MemberReconciler {
         match unknown_for {
             // Gossip has removed the member.
             None => reap(entry),
+            // A restore has brought its node back.
+            Some(_) if is_removed_host(catalog, &self.own.datacenter, key) => reap(entry),
             Some(_) if !self.failed.contains(key) => None,
             // A restart must not make the datacenter forget that it lacks a server.
             Some(_) if is_lost(entry) => unknown(entry, confidence),
@@ -377,6 +379,12 @@ impl MemberReconciler {
             Some(_) => unknown(entry, confidence),
         }
     }
+}
+
+fn is_removed_host(catalog: &Catalog, datacenter: &str, key: &Key) -> bool {
+    let mut removed = catalog.removed_hosts().iter().filter_map(|id| catalog.token(*id)?.host.as_ref());
+    catalog.host_tokens(datacenter, key).next().is_none()
+        && removed.any(|host| *host.datacenter == *datacenter && *fold(&host.node) == **key)
 }
 
 /// Returns whether the datacenter has client agents. If not, the other servers take their place in the detection of

@@ -16,6 +16,8 @@ pub type AgentSecrets = [Secret; TokenPurpose::ALL.len()];
 pub struct AgentTokens {
     secrets: watch::Sender<AgentSecrets>,
     saved: Arc<Mutex<SavedTokens>>,
+    /// The token of the host and that for replication, if a rotation has replaced those in the configuration.
+    rotated: watch::Sender<Option<[Secret; 2]>>,
 }
 
 impl AgentTokens {
@@ -41,7 +43,29 @@ impl AgentTokens {
             }
             *secret = saved.clone();
         }
+        self.publish(configured);
+    }
+
+    /// Replaces the token of this host wherever it is used, and the token for replication unless the new one is empty. This
+    /// outlasts reloads.
+    pub fn set_rotated(&self, own: Secret, replication: Secret) {
+        self.rotated.send_replace(Some([own, replication]));
+        let current = self.secrets.borrow().clone();
+        self.publish(current);
+    }
+
+    fn publish(&self, mut configured: AgentSecrets) {
         self.secrets.send_if_modified(|secrets| {
+            if let Some([own, replication]) = self.rotated.borrow().clone() {
+                let former = configured[TokenPurpose::Agent as usize].clone();
+                configured
+                    .iter_mut()
+                    .filter(|it| **it == former && !it.0.is_empty())
+                    .for_each(|it| *it = own.clone());
+                if !replication.0.is_empty() {
+                    configured[TokenPurpose::Replication as usize] = replication;
+                }
+            }
             let is_changed = *secrets != configured;
             *secrets = configured;
             is_changed
@@ -105,7 +129,11 @@ impl AgentTokens {
 
 impl Default for AgentTokens {
     fn default() -> AgentTokens {
-        AgentTokens { secrets: watch::Sender::new(Default::default()), saved: Arc::default() }
+        AgentTokens {
+            secrets: watch::Sender::new(Default::default()),
+            saved: Arc::default(),
+            rotated: watch::Sender::new(None),
+        }
     }
 }
 

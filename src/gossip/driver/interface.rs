@@ -9,8 +9,8 @@ use std::{
 use tokio::sync::{broadcast, oneshot, watch};
 
 use crate::{
-    BindError, Counters, Key, Members, Operation, Report, Tags, TooLarge, Traffic, UnknownMember, UserEvent,
-    settings,
+    BindError, Control, Counters, Key, Members, Operation, Report, Tags, TooLarge, Traffic, UnknownMember,
+    UserEvent, settings,
 };
 use lictor_catalog::{Coordinate, Network, Text};
 use lictor_io::supervisor::Supervisor;
@@ -78,6 +78,7 @@ pub enum EndReason {
 pub(crate) enum Request {
     Join { addresses: Vec<SocketAddr>, reply: oneshot::Sender<Vec<JoinOutcome>> },
     Leave,
+    SetControl(Option<Control>),
     Ping { name: Text, reply: oneshot::Sender<bool> },
     ForceLeave { name: Text, prune: bool, reply: oneshot::Sender<Result<(), UnknownMember>> },
     Fire { name: Text, payload: Vec<u8>, reply: oneshot::Sender<Result<u64, TooLarge>> },

@@ -98,7 +98,7 @@ impl KeyringOperations {
     }
 
     /// Handles a member's response. After the last response, the report is sent to the caller.
-    pub fn on_response(&mut self, query: u64, from: &Text, payload: &[u8]) {
+    pub fn on_response(&mut self, query: u64, from: &Text, payload: &[u8], keyring: &Keyring) {
         let Some(pending) = self.pending_reports.get_mut(&query) else { return };
         let result = postcard::from_bytes(payload).map_or_else(
             |_| {
@@ -108,6 +108,12 @@ impl KeyringOperations {
             },
             |KeyringResponse::V1(result)| result,
         );
+        let resolve =
+            |key: Key| keyring.keys().iter().find(|own| own.fingerprint() == key).cloned().unwrap_or(key);
+        let result = match result {
+            KeyringReply::Keys(keys) => KeyringReply::Keys(keys.into_iter().map(resolve).collect()),
+            refused => refused,
+        };
         pending.report.add(from, result);
         if pending.report.answered >= pending.report.members {
             self.finish_query(query);
@@ -123,10 +129,10 @@ impl KeyringOperations {
     /// Handles a query from another member or this one.
     pub fn on_query(&mut self, query: Query, keyring: &Keyring, own: &Text) -> Vec<Step> {
         match postcard::from_bytes(&query.payload) {
-            Ok(KeyringQuery::V1(operation)) => {
+            Ok(KeyringQuery::V1(operation)) if !matches!(operation, Operation::Replace(_)) => {
                 self.enqueue(operation, Recipient::Member(query), keyring, own)
             }
-            Err(_) => {
+            _ => {
                 let why = KeyringReply::Refused(
                     "this member cannot read the request; do both agents run the same version?".into(),
                 );
@@ -168,7 +174,7 @@ impl KeyringOperations {
                 after
             }
             Err(error) => {
-                tracing::error!(%error, "cannot save the gossip keyring; it is unchanged");
+                tracing::error!(%error, "cannot save the gossip keyring; its file is unchanged");
                 steps.extend(respond(to, KeyringReply::Refused(error), own));
                 keyring.clone()
             }
@@ -186,6 +192,10 @@ impl KeyringOperations {
                     steps.extend(respond(to, KeyringReply::Refused(refusal.to_string()), own))
                 }
                 (Ok(after), Some(file)) if after != now => {
+                    // The other members change to the keys of the servers whether or not this one can save them.
+                    if matches!(operation, Operation::Replace(_)) {
+                        steps.push(Step::Use(after.clone()));
+                    }
                     steps.push(Step::Write(file.clone(), after.json()));
                     self.writing = Some((after, to));
                 }
@@ -200,6 +210,18 @@ impl KeyringOperations {
         }
         steps
     }
+}
+
+/// Answers a query on a member that gets its keys from the servers. A removed host can still decrypt the response, so it has
+/// only fingerprints.
+pub fn answer_under_control(query: Query, keyring: &Keyring) -> Step {
+    let reply = match postcard::from_bytes(&query.payload) {
+        Ok(KeyringQuery::V1(Operation::List)) => {
+            KeyringReply::Keys(keyring.keys().iter().map(Key::fingerprint).collect())
+        }
+        _ => KeyringReply::Refused("this member takes its keys only from the servers".into()),
+    };
+    Step::Respond(query, encode(&KeyringResponse::V1(reply)))
 }
 
 fn respond(to: Recipient, result: KeyringReply, own: &Text) -> Option<Step> {
@@ -218,17 +240,18 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_allocvec(value).expect("serializing to memory does not fail")
 }
 
-/// Loads the keyring of a pool from its file. If there is none, it is created with the configured key.
+/// Loads the keyring of a pool from its file. If there is none, it is created with the configured key. With
+/// `expects_other_keys`, it is no surprise if the file lacks that key.
 ///
 /// # Errors
 /// If the file cannot be read or written, or its content is invalid.
-pub fn load_keyring(encryption: &Encryption) -> Result<Keyring, String> {
+pub fn load_keyring(encryption: &Encryption, expects_other_keys: bool) -> Result<Keyring, String> {
     let from_key = Keyring::new(encryption.key.clone());
     let Some(path) = &encryption.keyring else { return Ok(from_key) };
     match read(path)? {
         Some(saved) => {
             let differs = |key: &Key| !saved.keys().contains(key);
-            if encryption.key.as_ref().is_some_and(differs) {
+            if encryption.key.as_ref().is_some_and(differs) && !expects_other_keys {
                 tracing::warn!(path = %path.display(), "the configured gossip key is not used, because the \
                      keyring file has other keys; install the key, or remove the file before the start");
             }
@@ -309,14 +332,14 @@ mod tests {
         let (reply, mut answer) = oneshot::channel();
         let (first, payload) = keys.start_query(Operation::List, new_report(), reply, &own).unwrap();
         assert!(matches!(postcard::from_bytes(&payload), Ok(KeyringQuery::V1(Operation::List))));
-        keys.on_response(first, &"oak".into(), &result);
-        keys.on_response(first, &"elm".into(), b"\xff");
+        keys.on_response(first, &"oak".into(), &result, &Keyring::default());
+        keys.on_response(first, &"elm".into(), b"\xff", &Keyring::default());
         let report = answer.try_recv().unwrap();
         assert_eq!((report.answered, report.refused.len()), (2, 1));
         let (reply, mut answer) = oneshot::channel();
         let (second, _) = keys.start_query(Operation::List, new_report(), reply, &own).unwrap();
-        keys.on_response(second, &"oak".into(), &result);
-        keys.on_response(first, &"elm".into(), &result);
+        keys.on_response(second, &"oak".into(), &result, &Keyring::default());
+        keys.on_response(first, &"elm".into(), &result, &Keyring::default());
         keys.finish_query(second);
         let report = answer.try_recv().unwrap();
         assert_eq!(report.error().as_deref(), Some("1/2 nodes reported success"));

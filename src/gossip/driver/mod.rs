@@ -45,7 +45,7 @@ use self::{
 };
 pub use self::{keys::load_keyring, socket::BindError};
 use super::{
-    Effect, JournalEntry, Keyring, Machine, Members, PoolEvent, RequestError, RequestId, Seal,
+    Control, Effect, JournalEntry, Keyring, Machine, Members, PoolEvent, RequestError, RequestId, Seal,
     member_journal::MemberJournal, seal,
 };
 use lictor_catalog::{Network, Text};
@@ -53,7 +53,7 @@ use lictor_io::{
     clock::{self, now},
     mutex::lock,
     net::{self, Accept},
-    supervisor::Job,
+    supervisor::{Cause, Job, Kind, Work},
 };
 
 /// Maximum size of a packet including encryption. It is small enough to avoid IP fragmentation.
@@ -78,6 +78,12 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const PUBLISH_INTERVAL_PER_MEMBER: Duration = Duration::from_millis(1);
 /// Longest time for which a change of the members waits for further ones.
 const PUBLISH_INTERVAL_MAX: Duration = Duration::from_millis(500);
+
+const IMPOSTOR: Work = Work {
+    kind: Kind::Other,
+    failure: "an agent has the gossip key, but cannot prove its name, so the leader ignores it",
+    advice: "stop or invite it; if a stranger runs it, remove the host from which it has the key, or run `lictor rotate`",
+};
 
 /// All state of a running pool.
 pub struct Driver {
@@ -107,6 +113,7 @@ pub struct Driver {
     journal: Option<MemberJournal>,
     has_journal: bool,
     saves: Job,
+    impostors: Job,
     unsaved: Vec<JournalEntry>,
     save_at: Option<Instant>,
     rejections: RejectionLog,
@@ -160,6 +167,7 @@ impl Driver {
     pub(super) fn new(
         mut settings: Settings,
         keyring: Keyring,
+        control: Option<Control>,
         requests: mpsc::Receiver<Request>,
         stop: CancellationToken,
     ) -> Result<(Driver, Arc<Shared>), StartError> {
@@ -181,7 +189,10 @@ impl Driver {
         let (encrypted, is_encrypted) = watch::channel(!keyring.is_empty());
         let sealed = seal::Settings { packets, streams, verify_incoming, verify_outgoing };
         let (name, stream_timeout) = (node.name.clone(), node.timing.stream_timeout);
-        let machine = Machine::new(settings.node, fastrand::u64(..), now())?;
+        let mut machine = Machine::new(settings.node, fastrand::u64(..), now())?;
+        if control.is_some() {
+            machine.set_control(control, now());
+        }
         let (incoming_sender, incoming) = mpsc::channel(SERVED_STREAMS_MAX);
         let (members, members_receiver) = watch::channel(machine.members().clone());
         let (ended, ended_receiver) = watch::channel(None);
@@ -222,6 +233,7 @@ impl Driver {
             keys: KeyringOperations::new(settings.encryption.keyring),
             has_journal: journal.is_some(),
             saves: shared.supervisor.job(&persist::SAVE),
+            impostors: shared.supervisor.job(&IMPOSTOR),
             journal,
             unsaved: Vec::new(),
             save_at: None,
@@ -363,6 +375,13 @@ impl Driver {
     fn tick(&mut self) {
         let now = now();
         self.rejections.write_log(now);
+        if let Some(impostors) = self.machine.take_impostors() {
+            let part = |(name, address): (Text, SocketAddr)| {
+                let cause = Cause { node: name.to_string(), ..Cause::new(format!("{name:?} at {address}")) };
+                (cause.text.clone(), cause)
+            };
+            self.impostors.set(impostors.into_iter().map(part).collect());
+        }
         if self.machine.has_backlog() && self.host_load.finds_overload(now) {
             self.machine.on_overload(now);
         }
@@ -434,12 +453,17 @@ impl Driver {
             PoolEvent::UserEvent(event) => drop(self.shared.events.send(event)),
             PoolEvent::Query(query) if *query.name == *keys::QUERY => {
                 let keyring = self.keyring();
-                let steps = self.keys.on_query(query, &keyring, &self.name);
+                let steps = match self.machine.is_controlled() {
+                    true => vec![keys::answer_under_control(query, &keyring)],
+                    false => self.keys.on_query(query, &keyring, &self.name),
+                };
                 self.run_steps(steps);
             }
             // A newer version may send queries that this one does not know. They get no response.
             PoolEvent::Query(_) => {}
-            PoolEvent::Response { id, from, payload } => self.keys.on_response(id, &from, &payload),
+            PoolEvent::Response { id, from, payload } => {
+                self.keys.on_response(id, &from, &payload, &self.keyring())
+            }
             PoolEvent::QueryFinished { id } => self.keys.finish_query(id),
             PoolEvent::JoinFinished { id, outcome } => {
                 // The caller must find the new members, but their own event comes later.

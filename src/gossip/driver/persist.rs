@@ -165,7 +165,8 @@ mod tests {
         fs::create_dir_all(&obstacle).unwrap();
         let (_requests, received) = mpsc::channel(1);
         let (mut driver, _shared) =
-            Driver::new(settings(&path), Keyring::default(), received, CancellationToken::new()).unwrap();
+            Driver::new(settings(&path), Keyring::default(), None, received, CancellationToken::new())
+                .unwrap();
         driver.add_unsaved(JournalEntry::Clock(7));
         write(&mut driver).await;
         assert!(!path.exists());

@@ -24,6 +24,7 @@ impl Driver {
                 self.pings.insert(self.last_ping, reply);
                 self.machine.ping(self.last_ping, &name, at);
             }
+            Request::SetControl(control) => self.machine.set_control(control, at),
             Request::Leave => self.machine.leave(at),
             Request::ForceLeave { name, prune, reply } => {
                 let _caller_gone = reply.send(self.machine.force_leave(&name, prune, at));

@@ -94,6 +94,12 @@ impl Machine {
         if row.id.key == me.key && row.id.address == me.address {
             return None;
         }
+        if self.detect_impostor(row, now) {
+            let name = &record.name;
+            return Some(format!(
+                "Member '{name}' cannot prove its name; it needs an invitation from `lictor invite`, and port 8300 of a server"
+            ));
+        }
         if let Some(text) = self.rejection_reason(&row.id, record, row.state, &[]) {
             let owner = self.table.other_owner(&row.id, record).filter(|_| self.settings.kind == Kind::Lan);
             if let Some(owner) = owner.map(|entry| entry.id) {
@@ -105,6 +111,7 @@ impl Machine {
         if known.is_none() && self.is_full() {
             return Some(format!("the pool has reached its limit of {} members", self.settings.members_max));
         }
+        let known = known.filter(|it| self.table.is_proved(it));
         let old = known.filter(|it| it.state == State::Alive && it.id.address != row.id.address)?.id;
         self.verify(old, now);
         self.counters.conflicts.add(1);

@@ -72,6 +72,9 @@ impl Machine {
             }
             self.table.insert(entry);
         }
+        if self.is_controlled() {
+            self.update_own_record(0);
+        }
         self.emit(PoolEvent::Save(JournalEntry::Generation(me.generation)));
         self.timers.schedule(now + self.settings.timing.gossip_interval, TimerEvent::SpreadIdentity);
     }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     identity::{Id, key},
-    member_table::{Entry, StoredRecord, TWO_DATACENTERS},
+    member_table::{Entry, TWO_DATACENTERS},
     settings::{DATACENTER_ID, JournalEntry, Kind, Settings},
     wire::{
         item::{Item, Record},
@@ -199,6 +199,9 @@ impl Machine {
         rows: Vec<Row>,
         now: Instant,
     ) -> Result<usize, String> {
+        if self.is_from_impostor(to, &rows, now) {
+            return Err("the agent at this address cannot prove that it is an invited host".into());
+        }
         // All members are checked before any of them is stored.
         let refusal = |row: &Row| {
             let record = row.record.as_ref()?;
@@ -429,11 +432,12 @@ impl Machine {
         if record.version <= known || key(&record.name) != id.key || entry.state == State::Pruned {
             return false;
         }
-        if self.is_rejected(id, record, entry.state, &[]) {
+        if self.is_rejected(id, record, entry.state, &[]) || self.lacks_proof(record) {
             self.counters.rejected_members.add(1);
             return false;
         }
-        self.update_member(Entry { record: Some(StoredRecord::new(record.clone())), ..entry }, now);
+        let record = Some(self.stored(record.clone()));
+        self.update_member(Entry { record, ..entry }, now);
         true
     }
 

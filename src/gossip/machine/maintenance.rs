@@ -43,6 +43,7 @@ impl Machine {
         self.expire_requests(now);
         self.verify_members(now);
         self.check_own_id(now);
+        self.maintain_proofs(now);
         self.sweep(now);
         self.remove_expired(now);
         let at = self.age(now);

@@ -11,6 +11,7 @@ mod idle;
 mod join_leave;
 mod known_datacenters;
 mod maintenance;
+mod proofs;
 mod receive;
 mod rejoin;
 mod send;
@@ -37,6 +38,7 @@ use self::{
     congestion::Congestion,
     health::{IndirectProbe, Probe},
     join_leave::{LocalState, Stage},
+    proofs::Proofs,
     stream_requests::PendingRequest,
     timers::{TimerEvent, Timers},
 };
@@ -111,6 +113,7 @@ pub struct Machine {
     recent_events: RecentEvents,
     saved_clock: u64,
     queries: BTreeMap<u64, u64>,
+    proofs: Proofs,
 }
 
 /// An action that the driver must take.
@@ -277,6 +280,7 @@ impl Machine {
             recent_events: RecentEvents::new(clock),
             saved_clock: clock,
             queries: BTreeMap::new(),
+            proofs: Proofs::default(),
             random,
             settings,
         };
@@ -359,8 +363,11 @@ impl Machine {
         let Some(mut entry) = self.table.get(me.key).cloned() else { return };
         let version = entry.record.as_ref().map_or(0, |record| record.version).max(known).saturating_add(1);
         let tags = Arc::new(self.settings.tags.clone());
-        let record = Record { version, name: self.settings.name.clone(), tags };
-        entry.record = Some(StoredRecord::new(record.clone()));
+        let mut record = Record { version, name: self.settings.name.clone(), tags };
+        if let Some(control) = &self.proofs.control {
+            control.sign(&me, &mut record);
+        }
+        entry.record = Some(StoredRecord::signed(record.clone(), Some(me)));
         self.table.insert(entry);
         self.broadcast(&Item::Record { id: me, record });
     }
@@ -380,6 +387,7 @@ impl Machine {
 
     /// Completes the processing of an input: reports changed members, and adapts timers and foca to the pool's state.
     fn finish(&mut self, now: Instant) {
+        self.proofs.end_input();
         self.resume_gossip(now);
         self.drop_answered_timers();
         if self.table.take_changed() {

@@ -36,6 +36,9 @@ impl Machine {
             }
         };
         let sender = packet.sender();
+        if self.proofs.is_impostor(&sender) {
+            return false;
+        }
         // Packets to former identities of this node are accepted. foca would ignore them, and if many members
         // renew their identities at once, they could not reach each other.
         let for_former_identity = self.local.former_identities.contains(&packet.to);

@@ -12,7 +12,7 @@ use rand::seq::IteratorRandom;
 use super::{Machine, join_leave::Stage, stream_requests::Purpose};
 use crate::{
     identity::Id,
-    member_table::{Entry, StoredRecord},
+    member_table::Entry,
     wire::{
         item::Item,
         packet::{Body, Packet},
@@ -85,6 +85,10 @@ impl Machine {
         rows: Vec<Row>,
         now: Instant,
     ) {
+        // An impostor at the address of a failed member must not learn the members.
+        if self.is_from_impostor(from, &rows, now) {
+            return;
+        }
         self.witness(clock);
         self.set_admitted(true);
         let at = self.age(now);
@@ -93,6 +97,13 @@ impl Machine {
         for rows in push.chunks(PUSH_ROWS_MAX) {
             self.push_rows(from, rows.to_vec(), now);
         }
+    }
+
+    /// Returns whether the agent at `from` has sent these rows without a proof for its own one. Rows of former members with
+    /// that address do not count.
+    pub(super) fn is_from_impostor(&mut self, from: SocketAddr, rows: &[Row], now: Instant) -> bool {
+        let there = rows.iter().filter(|row| row.id.address == from && row.state.is_present());
+        there.max_by_key(|row| row.id.generation).is_some_and(|row| self.detect_impostor(row, now))
     }
 
     /// Sends at most `PUSH_ROWS_MAX` rows to another member.
@@ -169,7 +180,9 @@ impl Machine {
             _ => Member::down(row.id),
         };
         if let Some(record) = &row.record
-            && (!record.fits() || self.is_rejected(&row.id, record, row.state, batch))
+            && (!record.fits()
+                || self.is_rejected(&row.id, record, row.state, batch)
+                || self.is_unproved(row))
         {
             self.counters.rejected_members.add(1);
             return None;
@@ -230,7 +243,7 @@ impl Machine {
                 self.broadcast(&Item::Record { id, record: record.clone() });
                 self.schedule_push(now);
             }
-            entry.record = Some(StoredRecord::new(record));
+            entry.record = Some(self.stored(record));
         }
         if forward && known.is_none_or(|known| known.state != entry.state) {
             let (key, generation) = (id.key, id.generation);
@@ -279,7 +292,7 @@ impl Machine {
     }
 
     /// Starts a comparison with a member, unless too many are running, or the last one is too recent.
-    fn compare_if_allowed(&mut self, member: SocketAddr, now: Instant) {
+    pub(super) fn compare_if_allowed(&mut self, member: SocketAddr, now: Instant) {
         if self.can_sync() && self.congestion.start_comparison(self.table.len(), now) {
             self.request_sync(member, Purpose::Sync, now);
         }

@@ -11,6 +11,12 @@ use crate::{
 };
 use lictor_catalog::Text;
 
+/// The tag in which the [proof](crate::proof) of a record is sent.
+pub(crate) const PROOF_TAG: &str = "lictor_proof";
+
+/// Maximum size of the proof of a member, with the name of its tag. With it, a record still fits into a packet.
+const PROOF_BYTES_MAX: usize = 360;
+
 /// Information for all members, encoded with postcard: one byte for the variant, then the fields. New
 /// variants are added at the end; older members count and ignore them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -103,7 +109,10 @@ impl Item {
 impl Record {
     pub fn fits(&self) -> bool {
         let tags: usize = self.tags.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
-        (1..=NAME_BYTES_MAX).contains(&self.name.len()) && tags <= TAG_BYTES_MAX
+        let proof = self.tags.get(PROOF_TAG).map_or(0, |value| PROOF_TAG.len() + value.len() + 2);
+        (1..=NAME_BYTES_MAX).contains(&self.name.len())
+            && tags - proof <= TAG_BYTES_MAX
+            && proof <= PROOF_BYTES_MAX
     }
 }
 

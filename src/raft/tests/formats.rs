@@ -12,6 +12,7 @@ use super::{
     disks::{lead, register_with_check, settings},
     formats_access::access_commands,
     formats_mesh::{mesh_commands, zone_settings},
+    formats_secrets::{check_secrets, secrets_commands},
     *,
 };
 use lictor_catalog::{
@@ -23,7 +24,7 @@ use lictor_catalog::{
 };
 
 /// Number of times that the commands were written, each time with other names.
-const TURNS: u16 = 12;
+pub(super) const TURNS: u16 = 12;
 
 /// Files of released versions must stay readable. If the files of the current version are missing, this test
 /// writes them.
@@ -93,6 +94,7 @@ async fn files_of_released_versions_are_readable() {
     assert_eq!(Vec::from_iter(hosts), [(true, true); 4]);
     let retired = eighth.removed_hosts().iter().filter_map(|id| eighth.token(*id)?.expires_at);
     assert_eq!(Vec::from_iter(retired), [u64::MAX; 4]);
+    check_secrets(&eighth);
 }
 
 fn named_ports(turn: u16) -> Ports {
@@ -243,6 +245,7 @@ async fn state_of_version(version: &str) -> (ServerId, BTreeMap<ServerId, Peer>,
                 port_commands(turn),
                 access_commands(turn),
                 ephemeral_commands(turn),
+                secrets_commands(turn, &raft.catalog()),
             ]
             .concat()
             {

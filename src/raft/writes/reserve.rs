@@ -73,7 +73,13 @@ pub(crate) fn may_use_reserve(command: &Command, catalog: &Catalog) -> bool {
         }),
         Command::Acl(AclWrite::Copy { rows, .. }) => rows.is_empty(),
         Command::Host(write) => {
-            matches!(**write, HostWrite::Revoke(_) | HostWrite::Remove { .. } | HostWrite::Retire { .. })
+            matches!(
+                **write,
+                HostWrite::Revoke(_)
+                    | HostWrite::Remove { .. }
+                    | HostWrite::Retire { .. }
+                    | HostWrite::Secrets(_)
+            )
         }
         Command::Records { records, .. } => records.is_empty(),
         Command::ConfigEntries(write) => write.only_deletes(),

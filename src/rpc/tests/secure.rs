@@ -230,6 +230,20 @@ async fn certificate_of_the_mesh_never_identifies_a_server() {
     impostor.stop().await;
 }
 
+/// A configured root of the mesh may be in an old backup, and can sign any names.
+#[test]
+fn certificate_of_the_mesh_does_not_count_as_an_invited_server() {
+    let authority = Authority::new();
+    let tls = agent_tls(authority.identity(SERVER));
+    let host = format!("{}{}", lictor_io::net::tls::HOST_URI, uuid::Uuid::max());
+    for (uris, is_server) in [(vec![&*host], true), (vec![&*host, "spiffe://1.consul/svc/web"], false)] {
+        let mut params = CertificateParams::new(vec![crate::agent_tls::ANY_SERVER.into()]).unwrap();
+        params.subject_alt_names.extend(uris.iter().map(|&uri| rcgen::SanType::URI(uri.try_into().unwrap())));
+        let certificate = params.signed_by(&KeyPair::generate().unwrap(), &authority.issuer).unwrap();
+        assert_eq!(tls.is_of_any_server(certificate.der()), is_server, "{uris:?}");
+    }
+}
+
 #[tokio::test]
 async fn rejected_agents_learn_the_reason() {
     let (authority, other, memory) = (Authority::new(), Authority::new(), Memory::new());

@@ -279,8 +279,9 @@ fn mistakes_are_named_and_repaired() {
         boot(&mut hosts);
         let [oak, ash] = &hosts;
         let modes = "stat -c '%U %a' /etc/lictor.d /etc/lictor.d/lictor.hcl /etc/lictor.d/secrets.hcl /etc/lictor.d/keys \
-            /etc/lictor.d/keys/host.token /var/lib/lictor /var/lib/lictor/node-id /etc/systemd/system/lictor.service | xargs";
-        let expected = "root 755 root 644 lictor 600 root 755 root 600 lictor 700 lictor 600 root 644\n";
+            /etc/lictor.d/keys/host.token /etc/lictor.d/keys/host.key /var/lib/lictor /var/lib/lictor/node-id /etc/systemd/system/lictor.service | xargs";
+        let expected =
+            "root 755 root 644 lictor 600 root 755 root 600 lictor 600 lictor 700 lictor 600 root 644\n";
 
         // The unit fails, because a port is in use. The program is in a home directory.
         oak.sh("cp /packages/lictor /root/; systemd-run -q -u busy systemd-socket-activate -l 127.0.0.1:8500 true").success();
@@ -342,7 +343,7 @@ fn mistakes_are_named_and_repaired() {
             .success();
         ash.wait_for("! lictor members 2>&1", "a process of the user daemon has this port");
         assert_fails(&ash.type_line("lictor members -token own", ""), &["a process of the user daemon"]);
-        ash.sh("systemctl stop other; mkdir -p /run/systemd/system/lictor.service.d; chmod 644 /etc/lictor.d/secrets.hcl
+        ash.sh("systemctl stop other; mkdir -p /run/systemd/system/lictor.service.d; chmod 644 /etc/lictor.d/secrets.hcl /etc/lictor.d/keys/host.key
             printf '[Service]\\nDynamicUser=no\\nUser=nobody\\n' >/run/systemd/system/lictor.service.d/user.conf
             systemctl daemon-reload; systemctl start lictor").success();
         ash.wait_for("lictor members", "oak");

@@ -1,6 +1,6 @@
 //! What operators and other programs change while the faults last. Each change must have arrived in the end.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, process::Command, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use fastrand::Rng;
@@ -9,6 +9,8 @@ use serde_json::json;
 use crate::{
     api::Api,
     recorded::{Recorded, SERVICES, SLICES, container, service, slice},
+    site::Site,
+    support::{Process, run, system::say},
     world::{Host, PRIMARY, World},
 };
 
@@ -21,11 +23,17 @@ pub enum Chore {
     },
     /// The gossip key is replaced.
     Key { agents: Vec<Api>, is_used: bool },
+    /// `lictor rotate` runs.
+    Rotation { command: Process, former_token: String },
+    /// A further host is removed, and keeps running.
+    Removal { agents: Vec<Api>, host: Site, is_removed: bool },
     /// A container and the pods of a Kubernetes service start and stop.
     Sources { recorded: Recorded, pods: usize, has_container: bool },
 }
 
 const KEYRING: &str = "/v1/operator/keyring";
+const STRAY: &str = "/v1/acl/host/dc1/stray";
+const ROTATION_TIME: Duration = Duration::from_secs(180);
 const NEW_KEY: [u8; 32] = [7; 32];
 
 /// Returns the configuration with which the primary datacenter follows the recorded sources.
@@ -49,6 +57,29 @@ impl Chore {
         Chore::Key { agents: world.hosts.iter().map(|host| host.api).collect(), is_used: false }
     }
 
+    /// Starts a rotation. It needs all datacenters for its list, so the faults begin after that.
+    pub fn rotation(world: &mut World) -> Chore {
+        let former_token =
+            fs::read_to_string(world.hosts[0].folder.join("keys/admin.token")).unwrap().trim().into();
+        let command = Process::start(&mut rotate(world));
+        world.wait("the first step", |_| {
+            if command.stdout().contains("Step 1") { Ok(()) } else { Err(command.log()) }
+        });
+        Chore::Rotation { command, former_token }
+    }
+
+    pub fn removal(world: &mut World) -> Chore {
+        let created = world.wait("an invitation", |world| world.api(0).put("/v1/acl/invitation", "{}"));
+        let mut host = Site::new("stray");
+        run(&mut host.init(&[created["Invitation"].as_str().unwrap()])).success();
+        host.restart();
+        world.wait("a further host", |world| {
+            let node = world.api(0).get("/v1/catalog/node/stray")?;
+            if node.is_object() { Ok(()) } else { Err(host.log()) }
+        });
+        Chore::Removal { agents: world.hosts.iter().map(|host| host.api).collect(), host, is_removed: false }
+    }
+
     pub fn sources(recorded: Recorded) -> Chore {
         recorded.apply(SERVICES, "ADDED", service("pods"));
         recorded.apply(SLICES, "ADDED", slice("pods", &[]));
@@ -70,6 +101,11 @@ impl Chore {
             Chore::Key { agents, is_used } => {
                 *is_used = *is_used || agents[random.usize(..agents.len())].put(KEYRING, &new_key()).is_ok();
             }
+            Chore::Rotation { .. } => {}
+            Chore::Removal { agents, is_removed, .. } => {
+                *is_removed =
+                    *is_removed || agents[random.usize(..agents.len())].send("DELETE", STRAY, "").is_ok();
+            }
             Chore::Sources { recorded, pods, has_container } => {
                 let are_ready = [(); 3].map(|()| random.bool());
                 recorded.apply(SLICES, "MODIFIED", slice("pods", &are_ready));
@@ -85,8 +121,25 @@ impl Chore {
     }
 
     /// Completes the chore after the faults, and checks its result.
-    pub fn finish(&self, world: &mut World) {
+    pub fn finish(&mut self, world: &mut World) {
         match self {
+            Chore::Rotation { command, former_token } => {
+                let finished = command.finish(ROTATION_TIME);
+                if !finished.is_success() {
+                    say(&finished.text());
+                    // The command may only have failed to list the tokens at its end.
+                    Process::start(&mut rotate(world)).finish(ROTATION_TIME).success();
+                }
+                for at in world.datacenters().iter().flat_map(|name| world.servers(name)) {
+                    let refusal =
+                        world.api(at).send_as(former_token, "GET", "/v1/acl/token/self", b"").unwrap_err();
+                    assert!(refusal.contains("403"), "{refusal}");
+                }
+            }
+            Chore::Removal { host, .. } => world.wait("a key that the removed host lacks", |world| {
+                let pools = world.api(0).get(KEYRING)?.to_string();
+                if host.keys("local").iter().any(|key| pools.contains(key)) { Err(pools) } else { Ok(()) }
+            }),
             Chore::Reloads { hosts, .. } => world.wait("the reloaded settings", |world| {
                 hosts.iter().zip(&world.hosts).try_for_each(|((api, _, confirmed), host)| {
                     let node = api.get(&format!("/v1/catalog/node/{}", host.name))?;
@@ -127,6 +180,14 @@ impl Chore {
             }
         }
     }
+}
+
+/// Returns the command on the first server. It keeps the token of the judges.
+fn rotate(world: &World) -> Command {
+    let token = world.api(0).get("/v1/acl/token/self").unwrap();
+    let mut command = world.cli(0, &["rotate", "-yes", "-keep", token["AccessorID"].as_str().unwrap()]);
+    command.env("LICTOR_DIR", &world.hosts[0].folder);
+    command
 }
 
 fn new_key() -> String {

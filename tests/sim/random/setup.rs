@@ -27,6 +27,8 @@ pub struct Setup {
     pub has_sources: bool,
     pub has_reloads: bool,
     pub changes_key: bool,
+    pub removes_host: bool,
+    pub rotates: bool,
     pub followers: Vec<Kind>,
 }
 
@@ -44,7 +46,7 @@ impl Setup {
             sizes[0].0 = if one_in(2) { 5 } else { WITH_READ_REPLICA };
         }
         let is_invited = !one_in(6) && may_be_invited;
-        Setup {
+        let setup = Setup {
             sizes,
             is_invited,
             has_automatic_certificates: one_in(3) && !is_invited,
@@ -55,7 +57,11 @@ impl Setup {
             has_reloads: one_in(5),
             changes_key: one_in(5),
             followers: [Kind::BlockingQueries, Kind::Grpc].into_iter().filter(|_| one_in(5)).collect(),
-        }
+            ..Setup::default()
+        };
+        // These choices leave the other ones of a seed as they are. A change of the secrets would replace a key of `lictor keyring`.
+        let choice = (is_invited && !setup.changes_key).then(|| random.clone().fork().u8(..6));
+        Setup { removes_host: choice == Some(0), rotates: choice == Some(1), ..setup }
     }
 
     /// Starts the datacenters, and runs a test with them and with their sources.

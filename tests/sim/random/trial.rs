@@ -75,6 +75,13 @@ impl Trial<'_> {
         if self.setup.changes_key && faults.iter().all(Fault::keeps_data) {
             self.chores.push(Chore::key(self.world));
         }
+        let keeps_secrets = |fault: &Fault| {
+            fault.keeps_data() && fault.of_token().is_none() && fault.loses_writes(self.world).is_none()
+        };
+        if faults.iter().all(keeps_secrets) {
+            self.chores.extend(self.setup.removes_host.then(|| Chore::removal(self.world)));
+            self.chores.extend(self.setup.rotates.then(|| Chore::rotation(self.world)));
+        }
         // The servers could learn the serial only from a secondary that signs its responses.
         let goes_back = faults.iter().any(|fault| matches!(fault, Fault::RollBack(hosts) if hosts.len() > 1));
         goes_back.then(|| self.secondary.allow_repeated_serials());
@@ -106,7 +113,7 @@ impl Trial<'_> {
         });
 
         let world = self.world;
-        chores.iter().for_each(|chore| chore.finish(world));
+        chores.iter_mut().for_each(|chore| chore.finish(world));
         check_followers(world, &self.followers);
         goes_back.then(|| self.secondary.forget());
         check_secondary(world, &self.secondary);

@@ -47,12 +47,15 @@ fn hosts_of_all_datacenters_are_listed() {
     let admin = format!("-token={}", oak.token("admin"));
     let json: Value = serde_json::from_str(&oak.run(&["hosts", "-format=json", "ELM"]).success()).unwrap();
     let (contact, version) = (json[0]["LastContact"].as_str().unwrap(), env!("CARGO_PKG_VERSION"));
+    let time = |key: &str| json[0][key].as_str().unwrap().parse::<chrono::DateTime<chrono::Utc>>().unwrap();
+    assert_eq!(((time("Expires") - time("KeySince")).num_hours() + 1) / 24, 90);
+    let day = time("Expires").date_naive();
     let expected = [
-        "Node Datacenter Role Version Status Last contact Services".to_string(),
-        format!("ash dc1 ephemeral {version} alive now web,api-*"),
-        format!("elm dc1 client {version} failed {contact} *"),
-        format!("oak dc1 server {version} alive now *"),
-        format!("far dc2 server {version} alive now *"),
+        "Node Datacenter Role Version Status Last contact Expires Services".to_string(),
+        format!("ash dc1 ephemeral {version} alive now {day} web,api-*"),
+        format!("elm dc1 client {version} failed {contact} {day} *"),
+        format!("oak dc1 server {version} alive now {day} *"),
+        format!("far dc2 server {version} alive now {day} *"),
     ];
     assert_eq!(rows(&oak.run(&["hosts"]).success()), expected);
     assert_eq!(rows(&ash.run(&["hosts", &admin]).success()), expected);

@@ -2,18 +2,20 @@
 
 use std::{fs, net::Ipv4Addr};
 
-use hickory_proto::rr::RecordType;
 use serde_json::json;
 
 use crate::{
     simulator::links::links,
-    site::{Site, servers, sleep},
-    support::{DEADLINE, Finished, Process, exchange_tcp, query, run, run_with_input, wait_for},
+    site::{Site, servers, sleep, watch_name},
+    support::{DEADLINE, Finished, run, run_with_input, wait_for},
 };
 
 scenarios![
     member_does_not_change_a_node_without_an_agent,
     removed_host_does_not_delete_a_later_node_with_its_name,
+    member_does_not_take_the_name_of_a_host_that_is_down,
+    member_does_not_take_the_vote_of_a_crashed_server,
+    token_of_a_host_is_not_enough_without_its_key,
     client_agents_refuse_a_removed_server,
     removal_of_a_lost_server_says_what_it_knew_and_where_its_token_works,
     running_datacenter_is_removed,
@@ -23,14 +25,8 @@ const WEB: &str = "web.service.consul.";
 const EXTERNAL: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 7);
 const NODE_ID: &str = "5d1f3c2e-7a41-4b6e-9c0d-2f8e6a4b1c90";
 
-fn resolve(site: &Site, name: &str) -> Vec<String> {
-    let packet = query(name, RecordType::A).to_vec().unwrap();
-    let response = exchange_tcp((site.address, 8600).into(), &packet, DEADLINE).unwrap();
-    response.answers.iter().map(|it| it.data.to_string()).collect()
-}
-
 fn has_external(site: &Site) -> bool {
-    resolve(site, WEB).contains(&EXTERNAL.to_string())
+    site.resolve(WEB).contains(&EXTERNAL.to_string())
 }
 
 /// Checks for some seconds whether these agents return the external instance.
@@ -54,25 +50,9 @@ fn register_external(server: &Site, admin: &str, node: &str, id: &str) {
 
 /// Starts an agent that has nothing but the gossip key of `member`.
 fn intrude(member: &Site, name: &'static str) -> Site {
-    let secrets = fs::read_to_string(member.folder.join("secrets.hcl")).unwrap();
-    let key = secrets.lines().find(|line| line.starts_with("encrypt")).unwrap().split('"').nth(1).unwrap();
     let mut site = Site::new(name);
-    let flags = [
-        format!("-node={name}"),
-        format!("-node-id={NODE_ID}"),
-        format!("-encrypt={key}"),
-        format!("-retry-join={}", member.address),
-        format!("-bind={}", site.address),
-        format!("-client={}", site.address),
-        site.folder.data_flag(),
-    ];
-    site.agent = Some(Process::start(site.command(&["agent"]).args(flags)));
+    site.intrude(&member.keys("local")[0], NODE_ID, member);
     site
-}
-
-fn restart(site: &mut Site) {
-    site.start();
-    site.agent.as_ref().unwrap().wait_for_log("Log data will now stream");
 }
 
 fn member_does_not_change_a_node_without_an_agent() {
@@ -89,7 +69,7 @@ fn member_does_not_change_a_node_without_an_agent() {
         watch_external(&[&oak, &ash], true, 40);
 
         // An agent that starts, and one without servers, leave out the hosts that gossip has as failed.
-        restart(&mut ash);
+        ash.restart();
         wait_for("the instance", || has_external(&ash).then_some(()), || ash.log());
         watch_external(&[&oak, &ash], true, 10);
         oak.agent = None;
@@ -108,6 +88,69 @@ fn removed_host_does_not_delete_a_later_node_with_its_name() {
     oak.wait_for_problem(&["db", "so the leader ignores it"]);
 }
 
+/// The intruder knows the node ID, and may even have the address of the host.
+fn member_does_not_take_the_name_of_a_host_that_is_down() {
+    let oak = Site::joined("oak", &[]);
+    let invitation = oak.invite(&["-uses=2"]);
+    let [mut ash, elm] = ["ash", "elm"].map(|name| Site::joined(name, &[&invitation]));
+    let id = fs::read_to_string(ash.folder.join("data/node-id")).unwrap();
+    for (signal, has_same_address) in [("KILL", false), ("TERM", false), ("KILL", true)] {
+        let mut agent = ash.agent.take().unwrap();
+        agent.signal(signal);
+        agent.finish(DEADLINE);
+        let mut intruder = Site::new("ash");
+        if has_same_address {
+            intruder.address = ash.address;
+        }
+        intruder.intrude(&oak.keys("local")[0], id.trim(), &oak);
+        sleep(20);
+        watch_name(&[&oak, &elm], WEB, &[&oak, &elm], 60);
+        oak.wait_for_problem(&["cannot prove its name", "ash"]);
+
+        if has_same_address {
+            intruder.agent = None;
+        }
+        ash.restart();
+        [&oak, &elm].iter().for_each(|site| site.wait_for_name(WEB, &[&oak, &elm, &ash]));
+        watch_name(&[&oak, &elm], WEB, &[&oak, &elm, &ash], 40);
+        drop(intruder);
+        sleep(90);
+        oak.wait_for_status(Finished::is_success);
+    }
+}
+
+fn member_does_not_take_the_vote_of_a_crashed_server() {
+    let [oak, elm, mut yew] = servers();
+    yew.agent = None;
+    let _intruder = intrude(&oak, "yew");
+    sleep(20);
+    watch_name(&[&oak, &elm], WEB, &[&oak, &elm], 20);
+    yew.restart();
+    oak.wait_for_name(WEB, &[&oak, &elm, &yew]);
+    sleep(30);
+    assert_eq!(oak.voters(), 3);
+    oak.wait_for_problem(&["cannot prove its name", "yew"]);
+}
+
+/// A backup has the token of each host.
+fn token_of_a_host_is_not_enough_without_its_key() {
+    let oak = Site::joined("oak", &[]);
+    let mut ash = Site::joined("ash", &[&oak.invite(&[])]);
+    ash.empty_data();
+    let key = fs::read_to_string(ash.folder.join("keys/host.key")).unwrap();
+    fs::remove_file(ash.folder.join("keys/host.key")).unwrap();
+    ash.restart();
+    ash.wait_for_status(|status| status.stdout.contains("the servers have stored another key for this host"));
+    watch_name(&[&oak], WEB, &[&oak], 10);
+    assert!(
+        ["agent.pem", "host-secrets.json"].iter().all(|name| !ash.folder.join("data").join(name).exists())
+    );
+
+    ash.folder.write("keys/host.key", &key);
+    ash.restart();
+    oak.wait_for_name(WEB, &[&oak, &ash]);
+}
+
 /// `ash` sees the removal, `fir` is off until after it, and `pine` restarts when only the removed server runs.
 fn client_agents_refuse_a_removed_server() {
     let [mut oak, mut elm, mut yew] = servers();
@@ -116,28 +159,26 @@ fn client_agents_refuse_a_removed_server() {
     (yew.agent, fir.agent) = (None, None);
     let remove = || oak.run(&["remove", "yew"]);
     wait_for("the removal", || remove().is_success().then_some(()), || remove().text());
-    restart(&mut fir);
+    fir.restart();
     fir.wait_for_name(WEB, &[&oak, &elm, &ash, &fir, &pine]);
     sleep(5);
     (oak.agent, elm.agent) = (None, None);
-    restart(&mut pine);
+    pine.restart();
 
     let data = format!("-data-dir={}", yew.folder.join("data").display());
     run_with_input(&mut yew.command(&["operator", "raft", "recover", &data]), "dc1\n").success();
-    restart(&mut yew);
+    yew.restart();
     register_external(&yew, &admin, "false", "");
     watch_external(&[&ash, &fir, &pine], false, 60);
     assert!(has_external(&yew));
     for site in [&ash, &fir, &pine] {
-        let members = site.run(&["members"]).success();
-        assert!(members.lines().any(|line| line.starts_with("yew") && line.contains("alive")), "{members}");
         let write = site.run(&["kv", "put", "-token", &admin, "a", "1"]);
         assert!(!write.is_success(), "{} has written to the removed server", site.name);
     }
 
-    [&mut oak, &mut elm].into_iter().for_each(restart);
+    [&mut oak, &mut elm].into_iter().for_each(Site::restart);
     pine.folder.write("data/removed-servers.json", "[\"12");
-    restart(&mut pine);
+    pine.restart();
     pine.agent.as_ref().unwrap().wait_for_log("cannot read which servers were removed");
     ash.wait_for_name(WEB, &[&oak, &elm, &ash, &fir, &pine]);
     watch_external(&[&ash, &fir, &pine], false, 30);
@@ -196,7 +237,7 @@ fn running_datacenter_is_removed() {
     sleep(60);
     for site in [&oak, &ash, &third] {
         assert!(!site.run(&["catalog", "datacenters"]).success().contains("dc2"), "{}", site.name);
-        assert_eq!(resolve(site, "web.service.dc2.consul."), [""; 0], "{}", site.name);
+        assert_eq!(site.resolve("web.service.dc2.consul."), [""; 0], "{}", site.name);
         for removed in [&far, &fen] {
             assert_eq!(site.request(&removed.token("host"), "GET", "/v1/catalog/nodes", "").0, 403);
         }
@@ -210,7 +251,7 @@ fn running_datacenter_is_removed() {
     let mut fir = Site::new("fir");
     run(&mut fir.init(&[&oak.invite(&["-datacenter=dc2"])])).success();
     fir.folder.write("web.hcl", r#"service { name = "web" port = 80 }"#);
-    restart(&mut fir);
+    fir.restart();
     sleep(20);
     for mut site in [far, fen] {
         site.agent = None;

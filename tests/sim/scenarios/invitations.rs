@@ -202,7 +202,7 @@ fn removed_hosts_lose_their_tokens_and_certificates() {
     oak.run(&["snapshot", "save", "-token", &admin, snapshot.to_str().unwrap()]).success();
     let fir = Site::joined("fir", &[&oak.invite(&[])]);
     assert_eq!(ash.request(&admin, "PUT", "/v1/kv/a", "").0, 200);
-    assert!(oak.run(&["remove", "ash"]).success().contains("still knows the gossip key"));
+    assert!(oak.run(&["remove", "ash"]).success().contains("The gossip key has changed"));
     sleep(3);
     // Not even another token gets through its connections.
     assert_ne!(ash.request(&admin, "PUT", "/v1/kv/a", "").0, 200);
@@ -212,8 +212,10 @@ fn removed_hosts_lose_their_tokens_and_certificates() {
     oak.run(&["snapshot", "restore", "-token", &admin, snapshot.to_str().unwrap()]).success();
     assert_eq!(oak.request(&ash.token("host"), "GET", "/v1/catalog/nodes", "").0, 403);
     assert_eq!(oak.request(&fir.token("host"), "GET", "/v1/catalog/nodes", "").0, 200);
-    sleep(60);
-    assert!(!oak.run(&["catalog", "nodes"]).success().contains("ash"));
+    for secs in [2, 60] {
+        sleep(secs);
+        assert!(!oak.run(&["catalog", "nodes"]).success().contains("ash"));
+    }
 
     let pine = Site::joined("pine", &[&oak.invite(&[])]);
     let own: Value =

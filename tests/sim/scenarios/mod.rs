@@ -12,6 +12,7 @@ mod failover;
 mod findings;
 mod full_disk;
 mod gossip;
+mod gossip_keys;
 mod grpc_clients;
 mod handover;
 mod health_reports;
@@ -33,6 +34,7 @@ mod problems;
 mod read_replicas;
 mod remote_requests;
 mod replicas;
+mod rotation;
 mod servers;
 mod sessions;
 mod sick_leader;
@@ -58,7 +60,9 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     handover::SCENARIOS,
     health_reports::SCENARIOS,
     grpc_clients::SCENARIOS,
+    gossip_keys::SCENARIOS,
     host_list::SCENARIOS,
+    rotation::SCENARIOS,
     intruders::SCENARIOS,
     invitations::SCENARIOS,
     invited_hosts::SCENARIOS,

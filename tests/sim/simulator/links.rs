@@ -73,6 +73,11 @@ impl Links {
         self.cut(others, &[address]);
     }
 
+    /// Ends all cuts, and opens all blocked ports.
+    pub fn heal(&mut self) {
+        (self.cuts, self.blocked_ports) = Default::default();
+    }
+
     pub(super) fn is_cut(&self, from: IpAddr, to: IpAddr) -> bool {
         self.cuts.contains(&(from, to)) || self.absent.contains(&from) || self.absent.contains(&to)
     }

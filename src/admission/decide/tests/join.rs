@@ -19,7 +19,7 @@ use lictor_rpc::{HostOrigin, HostResponse};
 fn candidate(invitation: &str, node: &str, secret: Secret, datacenter: &str) -> Candidate {
     let origin =
         HostOrigin { address: [10, 0, 0, 9].into(), datacenter: datacenter.into(), is_name_taken: false };
-    Candidate { invitation: id(invitation), node: node.into(), secret, origin }
+    Candidate { invitation: id(invitation), node: node.into(), secret, origin, agent: None }
 }
 
 fn member(name: &str, address: &str, status: Status, tags: &[(&str, &str)]) -> (Text, Arc<Member>) {

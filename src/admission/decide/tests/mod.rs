@@ -5,6 +5,7 @@ mod ephemeral;
 mod invite;
 mod join;
 mod remove;
+mod rotation;
 mod sign;
 
 use uuid::Uuid;
@@ -63,6 +64,7 @@ fn hosts() -> Catalog {
                 secret: secret(node),
                 replication: (datacenter != "dc1").then_some(replication),
                 now: NOW,
+                agent: None,
             };
             apply(&mut catalog, HostWrite::Join { invitation: id(name), host, is_name_taken: false });
         }

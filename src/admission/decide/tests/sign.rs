@@ -2,7 +2,7 @@
 
 use super::{apply, hosts, hosts_with_authority, id, secret};
 use crate::{
-    authority::{HOST_CERTIFICATE_SECS, create_agents_authority, create_host_request, sign_host},
+    authority::{HOST_CERTIFICATE_SECS, create_agents_authority, sign_host},
     decide::{
         place::Position,
         sign::{Claim, SignError, check},
@@ -40,7 +40,7 @@ fn host_is_checked_before_the_authority_and_the_signing_request() {
     let without_authority = hosts();
     let mut catalog = hosts();
     apply(&mut catalog, HostWrite::CreateAuthority(create_agents_authority().unwrap()));
-    let request = create_host_request().unwrap().request;
+    let request = crate::secrets::HostKey::create().unwrap().request().unwrap().request;
     let no_request =
         SignError::Certificate("no PEM-encoded data found: expected a certificate request".into());
     for (catalog, node, request, expected) in [
@@ -65,7 +65,12 @@ fn only_the_leader_writes_but_its_followers_sign_for_known_tokens() {
         node: "ash".into(),
         is_server: false,
     };
-    let join = HostAction::Join { invitation: id("client dc1"), node: "ash".into(), token: secret("ash") };
+    let join = HostAction::Join {
+        invitation: id("client dc1"),
+        node: "ash".into(),
+        token: secret("ash"),
+        agent: None,
+    };
     for (name, action, expected) in [
         ("authorities", HostAction::Authorities, [true, true, true]),
         ("known host", sign("ash"), [true, true, false]),

@@ -11,7 +11,8 @@ use uuid::Uuid;
 
 use crate::pki::{CertificateInfo, IntermediateRequest, Signer, create_key, is_key_of};
 use lictor_catalog::{
-    CaRoot, CaRoots, CaSettings, CaState, Catalog, Command, Intermediate, Secret, SetCa, Text,
+    CaRoot, CaRoots, CaSettings, CaState, Catalog, Command, Intermediate, Rotation, RotationStep, Secret,
+    SetCa, Text,
 };
 use lictor_io::random;
 
@@ -140,6 +141,19 @@ impl Authority {
             // No peer would accept a bridge from a root that is not valid yet.
             self.rotate(self.state.is_own_key.then(|| self.state.key.0.clone()), !is_early, now)?;
         }
+        Ok(())
+    }
+
+    /// Does what `lictor rotate` requires: the primary datacenter replaces its root, also one from an operator, and then all
+    /// datacenters let the former roots expire. [`Authority::maintain`] and [`Authority::follow`] remove them.
+    pub fn obey(&mut self, rotation: &Rotation, now: i64) -> Result<(), String> {
+        if self.has_root_key() && rotation.has_ended_root(&self.roots.active_root_id, RotationStep::Replace) {
+            self.state.settings.root_cert = Text::default();
+            self.rotate(None, true, now)?;
+        }
+        let ended =
+            self.state.retired.iter_mut().filter(|(id, _)| rotation.has_ended_root(id, RotationStep::Drop));
+        ended.for_each(|(_, until)| *until = i64::MIN);
         Ok(())
     }
 

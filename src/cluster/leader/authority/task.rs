@@ -126,7 +126,7 @@ impl AuthorityTask {
         match self.primary.as_ref().zip(copy) {
             Some((primary, copy)) => self.follow(&term, primary, copy).await,
             None => loop {
-                let changed = term.subscribe(vec![Table::CaState.topic(), Topic::Everything]);
+                let changed = term.subscribe(topics());
                 let result = self.maintain(&term).await;
                 drop(started.take());
                 let is_overdue = term.catalog().ca_state().is_some();
@@ -144,7 +144,9 @@ impl AuthorityTask {
     async fn maintain(&self, term: &Term) -> Result<(), String> {
         let (stored, now) = (Authority::of(&term.catalog(), &self.datacenter), unix_secs());
         let (mut next, first_settings) = (stored.clone(), self.first_settings.clone());
+        let rotation = term.catalog().rotation();
         let change = move || {
+            next.obey(&rotation, now)?;
             match (next.has_root_key(), next.exists()) {
                 (true, _) => next.maintain(now)?,
                 // This datacenter was a secondary one.
@@ -170,7 +172,7 @@ impl AuthorityTask {
         let (mut index, mut failures, mut unsigned) = (0, 0, None);
         let (mut tokens, mut datacenters) = (primary.tokens.subscribe(), primary.datacenters.changes());
         let (start, follow) = (term.job(&START), term.job(&FOLLOW));
-        let mut watcher = Watcher::new(term, vec![Table::CaState.topic(), Topic::Everything]);
+        let mut watcher = Watcher::new(term, topics());
         loop {
             let roots = tokio::select! {
                 roots = primary.roots(index) => Some(roots),
@@ -225,6 +227,9 @@ impl AuthorityTask {
     ) -> Result<(), String> {
         let stored = Authority::of(&term.catalog(), &self.datacenter);
         let mut next = stored.clone();
+        if !next.has_root_key() {
+            next.obey(&term.catalog().rotation(), unix_secs())?;
+        }
         next.follow(roots, unix_secs());
         write(term, &stored, next).await?;
 
@@ -269,6 +274,11 @@ impl AuthorityTask {
         (*last, *failures) = (Some(AuthorityError { text: error, is_overdue }), failures.saturating_add(1));
         Some(RETRY.pause(*failures - 1))
     }
+}
+
+/// Returns what can make a change of the authority necessary.
+fn topics() -> Vec<Topic> {
+    vec![Table::CaState.topic(), Table::AgentsAuthority.topic(), Topic::Everything]
 }
 
 /// Waits a moment until the intentions of the primary datacenter are here, and returns whether they are.

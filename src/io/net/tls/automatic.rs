@@ -9,12 +9,8 @@ use rustls::{
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::CertifiedKey,
 };
-use x509_parser::{
-    extensions::GeneralName,
-    prelude::{FromDer, X509Certificate},
-};
 
-use super::{invited::InvitedHosts, provider};
+use super::{invited::InvitedHosts, provider, trust::Trust};
 
 /// The settings of the block `auto_encrypt`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,6 +39,8 @@ pub struct Automatic {
     /// The client agents that this server accepts.
     pub agents: Option<MeshAgents>,
     pub hosts: InvitedHosts,
+    /// `None` before the first rotation.
+    pub trust: Option<Arc<Trust>>,
 }
 
 /// Recognizes the certificates of the client agents of one datacenter.
@@ -69,15 +67,4 @@ impl MeshAgents {
     pub(super) fn verifier_for(&self, identity: &str) -> Option<&dyn ClientCertVerifier> {
         identity.starts_with(&self.prefix).then_some(&*self.verifier)
     }
-}
-
-/// Returns the identity that a certificate has in a mesh, such as `spiffe://ID.consul/ns/default/dc/dc1/svc/web`.
-pub fn mesh_identity(certificate: &CertificateDer) -> Option<String> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    parsed.subject_alternative_name().ok()??.value.general_names.iter().find_map(|name| {
-        let GeneralName::URI(uri) = name else { return None };
-        let lower_case = uri.to_ascii_lowercase();
-        let (trust_domain, path) = lower_case.strip_prefix("spiffe://")?.split_once('/')?;
-        (trust_domain.ends_with(".consul") && !path.is_empty()).then(|| uri.to_string())
-    })
 }

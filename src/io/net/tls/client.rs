@@ -1,6 +1,7 @@
 //! Configurations of outgoing TLS connections.
 
 use std::{
+    collections::BTreeSet,
     error::Error as _,
     io,
     sync::{Arc, OnceLock},
@@ -11,6 +12,7 @@ use rustls::{
     crypto::CryptoProvider,
     sign::{CertifiedKey, SingleCertAndKey},
 };
+use uuid::Uuid;
 
 use super::{provider, verify::ServerVerifier};
 use crate::shortage::is_shortage;
@@ -24,6 +26,8 @@ pub enum TrustedServers {
     WithAnyName(Arc<RootCertStore>),
     /// Servers whose certificates an authority that the operating system trusts has signed.
     OfSystem,
+    /// Like `Of`, and also the servers with the keys that have these [IDs](super::host_key_id).
+    Known { authorities: Arc<RootCertStore>, keys: BTreeSet<Uuid> },
     /// All servers. Their certificates are not verified.
     All,
 }
@@ -75,14 +79,19 @@ pub fn client_config(
     provider: Arc<CryptoProvider>,
     versions: &[&'static SupportedProtocolVersion],
 ) -> Result<ClientConfig, Error> {
+    let mut known_keys = BTreeSet::new();
     let (authorities, verifies_name) = match trusted {
+        TrustedServers::Known { authorities, keys } => {
+            known_keys = keys;
+            (Some(authorities), true)
+        }
         TrustedServers::Of(authorities) => (Some(authorities), true),
         TrustedServers::WithAnyName(authorities) => (Some(authorities), false),
         TrustedServers::OfSystem => (Some(system_authorities()), true),
         TrustedServers::All => (None, false),
     };
     let algorithms = provider.signature_verification_algorithms;
-    let verifier = Arc::new(ServerVerifier { authorities, verifies_name, algorithms });
+    let verifier = Arc::new(ServerVerifier { authorities, verifies_name, known_keys, algorithms });
     let builder = ClientConfig::builder_with_details(provider, crate::clock::for_tls())
         .with_protocol_versions(versions)?;
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);

@@ -9,10 +9,12 @@ mod handshake;
 mod invited;
 mod names;
 mod settings;
+mod trust;
 mod unsupported;
 mod verify;
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
@@ -27,6 +29,7 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 use tokio::sync::{Notify, futures::Notified};
+use uuid::Uuid;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::{
@@ -35,7 +38,7 @@ use crate::{
 };
 
 pub(crate) use automatic::Automatic;
-pub use automatic::{AutoEncrypt, MeshAgents, mesh_identity};
+pub use automatic::{AutoEncrypt, MeshAgents};
 pub use client::{RecursorClients, TrustedServers, client_config, load_system_authorities};
 pub use crypto::provider;
 pub use handshake::{HandshakeLog, explain, explain_unsupported};
@@ -45,6 +48,7 @@ pub use settings::{
     AuthorityFiles, CipherSuiteError, ConnectionSettings, IdentityFiles, Missing, Settings, Version,
     parse_cipher_suite,
 };
+pub use trust::{Trust, certificate_key, host_key_id, is_issued_by, is_signed_by, mesh_identity};
 
 /// The loaded certificates and keys of an agent. A reload replaces all of them at once.
 pub struct Tls {
@@ -212,13 +216,16 @@ impl Loaded {
         if auto_encrypt.is_invited {
             self.internal_rpc.key.clone_from(&automatic.own);
         }
+        let mut hosts = automatic.hosts.clone();
+        if let Some(trust) = &automatic.trust {
+            (self.internal_rpc.authorities, hosts.verifier) = (Some(trust.store().into()), None);
+        }
         self.https.configure(https, HTTPS_PROTOCOLS, Callers::Clients)?;
         self.grpc.configure(grpc, GRPC_PROTOCOLS, Callers::Clients)?;
         // An agent that requests its certificate has none yet. `rpc` permits it nothing else.
         let enrolls = auto_encrypt.allows || auto_encrypt.is_invited || automatic.hosts.has_authority();
         let verify_incoming = internal_rpc.verify_incoming && !enrolls;
-        let agents =
-            Callers::Agents(automatic.agents.as_ref().filter(|_| auto_encrypt.allows), &automatic.hosts);
+        let agents = Callers::Agents(automatic.agents.as_ref().filter(|_| auto_encrypt.allows), &hosts);
         self.internal_rpc.configure(
             &ConnectionSettings { verify_incoming, ..internal_rpc.clone() },
             &[],
@@ -237,6 +244,12 @@ impl Loaded {
     /// Returns the configuration for a connection to a server on which this agent presents no certificate.
     pub fn anonymous_client(&self) -> Option<Arc<ClientConfig>> {
         outgoing_config(&self.settings.internal_rpc, self.internal_rpc.authorities.clone()?, None).ok()
+    }
+
+    /// Works like [`Loaded::anonymous_client`], but also accepts the servers with these keys, with any certificate.
+    pub fn client_for_known_servers(&self, keys: BTreeSet<Uuid>) -> Option<Arc<ClientConfig>> {
+        let trusted = TrustedServers::Known { authorities: self.internal_rpc.authorities.clone()?, keys };
+        agent_config(&self.settings.internal_rpc, trusted, None).ok()
     }
 
     /// Returns whether the settings name any file.
@@ -345,6 +358,14 @@ fn outgoing_config(
         true => TrustedServers::Of(authorities),
         false => TrustedServers::WithAnyName(authorities),
     };
+    agent_config(settings, trusted, key)
+}
+
+fn agent_config(
+    settings: &ConnectionSettings,
+    trusted: TrustedServers,
+    key: Option<Arc<CertifiedKey>>,
+) -> Result<Arc<ClientConfig>, rustls::Error> {
     // A rustls server chooses P-384 whenever the client offers it. That costs another round trip, and most of the CPU
     // time of the handshake. Agents of all versions support X25519.
     let mut provider = allowed_suites(settings);

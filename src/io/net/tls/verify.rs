@@ -3,7 +3,7 @@
 //! In addition to rustls, this accepts a certificate that is itself among the trusted ones, as Go does. `openssl req
 //! -x509` creates such certificates. Errors name what is unsupported about a certificate.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
@@ -18,14 +18,16 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
+use uuid::Uuid;
 use x509_parser::{
     extensions::ExtendedKeyUsage,
     prelude::{FromDer, X509Certificate},
 };
 
 use super::{
-    automatic::{MeshAgents, mesh_identity},
+    automatic::MeshAgents,
     invited::{InvitedHosts, invited_host},
+    trust::{certificate_key, host_key_id, mesh_identity},
     unsupported::Unsupported,
 };
 
@@ -35,6 +37,8 @@ pub struct ServerVerifier {
     /// `None` accepts every server.
     pub authorities: Option<Arc<RootCertStore>>,
     pub verifies_name: bool,
+    /// A server with one of these keys needs no valid certificate.
+    pub known_keys: BTreeSet<Uuid>,
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -61,6 +65,10 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(authorities) = &self.authorities else { return Ok(ServerCertVerified::assertion()) };
+        let is_known = |key: Vec<u8>| self.known_keys.contains(&host_key_id(&key));
+        if !self.known_keys.is_empty() && certificate_key(certificate).is_some_and(is_known) {
+            return Ok(ServerCertVerified::assertion());
+        }
         let parsed =
             ParsedCertificate::try_from(certificate).map_err(|error| name_content(error, certificate))?;
         if let Err(error) = verify_server_cert_signed_by_trust_anchor(
@@ -260,8 +268,12 @@ mod tests {
         let mut authorities = RootCertStore::empty();
         authorities.add(trusted.clone()).unwrap();
         let algorithms = provider().signature_verification_algorithms;
-        let verifier =
-            ServerVerifier { authorities: Some(authorities.into()), verifies_name: true, algorithms };
+        let verifier = ServerVerifier {
+            authorities: Some(authorities.into()),
+            verifies_name: true,
+            known_keys: BTreeSet::new(),
+            algorithms,
+        };
         match verifier.verify_server_cert(certificate, &[], &name.try_into().unwrap(), &[], UnixTime::now()) {
             Ok(_) => String::new(),
             Err(Error::InvalidCertificate(error)) => certificate_error(&error),

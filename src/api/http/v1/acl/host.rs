@@ -31,11 +31,19 @@ pub async fn list(call: Call) -> Outcome {
         json.key("Role").text(if host.is_server { "server" } else { "client" });
         json.key("Ephemeral").flag(host.is_ephemeral);
         json.key("Services").texts(&host.services);
-        json.key("Version").text(member.map_or("", |member| member.tag_or_empty("lictor")));
+        let stored = host.agent.as_ref().map_or("", |agent| &agent.version);
+        json.key("Version").text(member.map_or(stored, |member| member.tag_or_empty("lictor")));
         json.key("Status").text(&member.map_or_else(|| "unknown".into(), |member| member.status.to_string()));
-        match server.last_contact(&host.node) {
-            Some(nanos) => json.key("LastContact").text(&encode::time(nanos / 1_000_000_000 * 1_000_000_000)),
-            None => json.key("LastContact").null(),
+        let secs = |nanos: u64| nanos / 1_000_000_000;
+        for (key, secs) in [
+            ("LastContact", server.last_contact(&host.node).map(secs)),
+            ("Expires", host.agent.as_ref().and_then(|agent| u64::try_from(agent.expires_secs).ok())),
+            ("KeySince", host.agent.as_ref().map(|agent| secs(agent.key_since))),
+        ] {
+            match secs.filter(|secs| *secs > 0) {
+                Some(secs) => json.key(key).text(&encode::time(secs.saturating_mul(1_000_000_000))),
+                None => json.key(key).null(),
+            }
         }
     };
     Ok(Reply::json(|json| {

@@ -17,6 +17,7 @@ mod invitation;
 mod login;
 mod replication;
 mod request;
+mod rotation;
 mod shared;
 mod templates;
 
@@ -75,6 +76,9 @@ pub const ROUTES: &[Route] = &of_acls([
     Route::get("/v1/acl/hosts", Read(Resource::Acl), |call| Box::pin(host::list(call))),
     Route::write("/v1/acl/host/", &["PUT", "DELETE"], Write(Resource::Acl), Repeat::IfNotExecuted,
         |call| Box::pin(host::handle(call))).datacenter_in(DatacenterIn::Primary),
+    Route::get("/v1/acl/secrets", Read(Resource::Acl), |call| Box::pin(rotation::show(call))),
+    Route::put("/v1/acl/rotation", Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(rotation::start(call))).datacenter_in(DatacenterIn::Primary),
     Route::get("/v1/acl/policies", Read(Resource::Acl), |call| Box::pin(handle(call, Target::All(Kind::Policy)))),
     Route::put("/v1/acl/policy", Write(Resource::Acl), Repeat::IfNotExecuted,
         |call| Box::pin(handle(call, Target::One(Kind::Policy)))).datacenter_in(DatacenterIn::Primary),

@@ -1,0 +1,183 @@
+//! Passes the secrets of this agent on to TLS, the tokens and gossip, saves them, and announces how far the agent is.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{FollowedPool, Follower, SPREAD_PER_MEMBER};
+use crate::{
+    context::Context,
+    decide::progress::{self, Progress, Stage, TAG},
+    secrets::{
+        fetch::Fetcher,
+        stored::{Stored, authorities},
+    },
+};
+use lictor_catalog::{RotationStep, Secret, Subscribe, Text};
+use lictor_cluster::now;
+use lictor_gossip::{Control, Kind};
+use lictor_io::{mutex::lock, task::spawn_blocking};
+use lictor_rpc::{HostSecrets, KeyStep};
+
+/// How long an agent still proves its record after a host with 0.1.0 was invited. Members that still require proofs would
+/// otherwise ignore the record that announces this change.
+const LAST_PROOFS: Duration = Duration::from_secs(5);
+
+impl Follower {
+    /// Changes the stored state, and passes the change on to TLS, the tokens and gossip.
+    pub(super) async fn store(&mut self, change: impl FnOnce(&mut Stored)) {
+        let (context, keeper) = (&self.fetcher.context, &self.fetcher.keeper);
+        let (former, mut stored) = (keeper.stored(), Stored::clone(&keeper.stored()));
+        change(&mut stored);
+        if stored == *former {
+            return;
+        }
+        stored.apply_trust(&context.tls);
+        let is_control_new = control_inputs(&stored) != control_inputs(&former);
+        let former_controls = Vec::from_iter(self.pools.iter().map(|pool| keeper.control(pool.kind)));
+        keeper.stored.send_replace(stored.into());
+        keeper.apply_tokens(context.cluster.tokens());
+        for (pool, former) in self.pools.iter_mut().zip(former_controls).filter(|_| is_control_new) {
+            let current = keeper.control(pool.kind);
+            let last =
+                former.filter(|_| current.is_none()).map(|former| Control { is_required: false, ..former });
+            let spread = SPREAD_PER_MEMBER * context.cluster.member_count() as u32;
+            pool.proves_until = last.as_ref().map(|_| now() + LAST_PROOFS + spread);
+            pool.pool.set_control(current.or(last)).await;
+        }
+    }
+
+    /// Takes the steps that are due, saves the state, and announces it.
+    pub(super) async fn apply(&mut self) {
+        let (context, keeper) = (self.fetcher.context.clone(), self.fetcher.keeper.clone());
+        let (stored, is_server) = (keeper.stored(), context.cluster.identity().server);
+        let Some(secrets) = &stored.secrets else { return };
+        for pool in &mut self.pools {
+            if pool.proves_until.take_if(|until| *until <= now()).is_some() {
+                pool.pool.set_control(keeper.control(pool.kind)).await;
+            }
+            let announced =
+                pool.announced().into_iter().filter(|it| it.number == secrets.number).map(Progress::key_step);
+            pool.steps.of_servers = announced.fold(pool.steps.of_servers, KeyStep::max);
+            pool.steps.advance(&pool.pool, is_server).await;
+            lock(&keeper.pools)[pool.kind as usize] =
+                (pool.steps.target.clone(), pool.steps.step.unwrap_or_default());
+        }
+
+        let has_keys = self.pools.iter().all(|pool| pool.steps.is_done());
+        let requires_proofs = stored.requires_proofs || secrets.are_managed && has_keys;
+        let (token, replication_token) = self.usable_tokens(&stored, secrets);
+        let mut primary_servers = stored.primary_servers.clone();
+        if self.fetcher.is_secondary_server() && self.sees_primary() {
+            let current =
+                Vec::from_iter(self.fetcher.current_servers().into_iter().map(|(server, _)| server));
+            if current.iter().any(|server| !primary_servers.contains(server)) {
+                primary_servers = current.into_iter().collect();
+            }
+        }
+        let changed = (requires_proofs, &token, &replication_token, &primary_servers);
+        if changed
+            != (stored.requires_proofs, &stored.token, &stored.replication_token, &stored.primary_servers)
+        {
+            self.store(|it| {
+                *it = Stored {
+                    secrets: it.secrets.take(),
+                    requires_proofs,
+                    token,
+                    replication_token,
+                    primary_servers,
+                }
+            })
+            .await;
+        }
+        self.save().await;
+
+        let is_complete = has_keys && (!secrets.rotation.is_running() || self.has_followed(secrets));
+        for pool in &mut self.pools {
+            let stage = match pool.steps.step {
+                _ if is_complete && (pool.kind == Kind::Lan || speaks_for_datacenter(&context, secrets)) => {
+                    Stage::Complete
+                }
+                _ if pool.steps.is_done() => Stage::Keys(KeyStep::Drop),
+                step => Stage::Keys(step.unwrap_or_default()),
+            };
+            pool.announce(
+                (is_server || secrets.rotation.is_running())
+                    .then_some(Progress { number: secrets.number, stage }),
+            )
+            .await;
+        }
+    }
+
+    /// Returns the tokens that this agent can use now. A server waits until its own catalog accepts its token. It copies the
+    /// new secrets of the primary datacenter only after the local tokens that could read them have ended.
+    fn usable_tokens(&self, stored: &Stored, secrets: &HostSecrets) -> (Secret, Secret) {
+        let mut tokens = (stored.token.clone(), stored.replication_token.clone());
+        if secrets.rotation.number == 0 {
+            return tokens;
+        }
+        let cluster = &self.fetcher.context.cluster;
+        let catalog = cluster.raft().map(|raft| raft.catalog());
+        if catalog.as_ref().is_none_or(|catalog| catalog.token_by_secret(&secrets.token.0).is_some()) {
+            tokens.0 = secrets.token.clone();
+        } else if tokens.0.0.is_empty() {
+            tokens.0 = cluster.tokens().own();
+        }
+        let locked = (secrets.rotation.number, RotationStep::LockOut);
+        if catalog.map(|catalog| catalog.rotation()).is_some_and(|own| (own.number, own.step) >= locked) {
+            tokens.1 = secrets.replication_token.clone();
+        }
+        tokens
+    }
+
+    /// Returns whether this agent has completed the current step of a rotation.
+    fn has_followed(&self, secrets: &HostSecrets) -> bool {
+        let Fetcher { context, keeper, .. } = &self.fetcher;
+        let (stored, rotation) = (keeper.stored(), &secrets.rotation);
+        let has_mesh = context.cluster.is_mesh_enabled();
+        Arc::ptr_eq(&stored, &self.saved)
+            && stored.token == secrets.token
+            && self.has_credential
+            && keeper.has_current_certificate()
+            && (rotation.step != RotationStep::Replace || !context.settings.has_former_leaf(rotation))
+            && context
+                .cluster
+                .raft()
+                .is_none_or(|raft| progress::has_followed(&raft.catalog(), secrets, has_mesh))
+    }
+
+    async fn save(&mut self) {
+        let stored = self.fetcher.keeper.stored();
+        if Arc::ptr_eq(&stored, &self.saved) {
+            return;
+        }
+        let (data_dir, content) = (self.fetcher.context.data_dir.clone(), stored.clone());
+        let written = spawn_blocking(move || data_dir.map_or(Ok(()), |folder| content.write(&folder))).await;
+        let result = written.map_err(|error| error.to_string()).flatten();
+        self.saves.report(&result);
+        if result.is_ok() {
+            self.saved = stored;
+        }
+    }
+}
+
+impl FollowedPool {
+    /// Sets the tag. If the other tags leave no space, the next round tries again.
+    async fn announce(&mut self, progress: Option<Progress>) {
+        let text = || progress.map(|progress| Text::from(progress.to_string()));
+        if progress != self.tag && self.pool.set_tag(TAG.into(), text()).await == Ok(Ok(())) {
+            self.tag = progress;
+        }
+    }
+}
+
+/// Returns whether this server leads a datacenter that awaits none of its hosts.
+fn speaks_for_datacenter(context: &Context, secrets: &HostSecrets) -> bool {
+    let Some(raft) = context.cluster.raft().filter(|raft| raft.is_leader()) else { return false };
+    let (members, goal) = (context.cluster.members().borrow().clone(), secrets.into());
+    progress::awaited_hosts(&raft.catalog(), context.datacenter(), &members, goal).is_empty()
+}
+
+/// Returns all that the control of a pool depends on.
+fn control_inputs(stored: &Stored) -> Option<(bool, &[u8], Vec<&Text>)> {
+    let secrets = stored.secrets.as_ref().filter(|secrets| secrets.are_managed)?;
+    Some((stored.requires_proofs, &secrets.credential, authorities(secrets).collect()))
+}

@@ -1,0 +1,381 @@
+//! Keeps the secrets of this agent current: decides when to ask the servers, and uses their answer.
+
+mod apply;
+
+use std::{
+    future::pending,
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::{
+    sync::broadcast::{self, error::RecvError},
+    time::{sleep, timeout},
+};
+
+use super::{
+    fetch::{Answer, Candidate, FetchError, Fetcher, Joins},
+    keeper::{Hint, Keeper},
+    steps::Steps,
+    stored::Stored,
+};
+use crate::{context::Context, decide::progress::Progress};
+use lictor_catalog::{HostAgent, Secret, Subscribe, Table, Watcher};
+use lictor_cluster::{ServerView, now};
+use lictor_gossip::{Kind, OpenError, Pool, Status, UserEvent};
+use lictor_io::{
+    backoff::Backoff,
+    mutex::lock,
+    supervisor::{self, Job, Work},
+};
+use lictor_rpc::{HostSecrets, SecretsRequest};
+
+struct Follower {
+    fetcher: Fetcher,
+    /// The pool of the datacenter comes first.
+    pools: Vec<FollowedPool>,
+    /// The content of the file. It differs from that of the keeper until it is saved.
+    saved: Arc<Stored>,
+    /// Whether the credential is that of the authority that signs now.
+    has_credential: bool,
+    attempts: u32,
+    /// `None` before the first attempt.
+    asked_at: Option<Instant>,
+    /// The highest number that a server has announced, and from when on this agent asks for it.
+    announced: (u64, Instant),
+    /// The number of packets with an unknown key, and from when on further ones are a reason to ask.
+    unreadable: (u64, Instant),
+    /// The last refusal in the log.
+    logged: String,
+    fetches: Job,
+    saves: Job,
+}
+
+struct FollowedPool {
+    kind: Kind,
+    pool: Pool,
+    servers: ServerView,
+    steps: Steps,
+    tag: Option<Progress>,
+    /// When the proofs end, after the protection was switched off.
+    proves_until: Option<Instant>,
+}
+
+const FETCH: Work = Work {
+    kind: supervisor::Kind::Other,
+    failure: "this agent cannot fetch its secrets from the servers, so other agents may refuse it",
+    advice: "check port 8300 of the servers",
+};
+
+const SAVE: Work = Work {
+    kind: supervisor::Kind::NotSaved,
+    failure: "this agent cannot save its secrets, so it needs a server after a restart",
+    advice: "check the free space and the permissions of its data directory",
+};
+
+/// Name of the event with which a host passes on the address of a server that gossip cannot reach.
+const SERVER_EVENT: &str = "lictor:server";
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Least time between two rounds.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Pauses between the requests of an agent that lacks something. A report about the agent has more time.
+const RETRIES: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(8));
+const REPORT_RETRIES: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(30));
+
+/// Client agents spread their requests after a change over this time for each member.
+const SPREAD_PER_MEMBER: Duration = Duration::from_millis(2);
+
+/// Least time between two requests because of packets with an unknown key. A removed host may keep sending them.
+const UNREADABLE_PAUSE: Duration = Duration::from_secs(30);
+
+/// Longest wait for a join, and the time that an event gets to spread.
+const GOSSIP_WAIT: Duration = Duration::from_secs(1);
+
+/// Never returns.
+pub async fn follow(context: Arc<Context>, keeper: Arc<Keeper>, joins: Joins) {
+    let Some(mut hints) = lock(&keeper.hint_queue).take() else { return };
+    let (mut members, mut events) = (context.pool.members(), context.pool.events());
+    let topics = vec![Table::AgentsAuthority.topic(), Table::AclTokens.topic()];
+    let mut watcher = context.cluster.raft().map(|raft| Watcher::new(raft, topics));
+    let mut follower = Follower::new(Fetcher { context: context.clone(), keeper, joins });
+    loop {
+        follower.fetch_if_needed().await;
+        follower.apply().await;
+        sleep(PAUSE).await;
+        let written = async {
+            match &mut watcher {
+                Some(watcher) => drop(watcher.changed().await),
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            () = sleep(INTERVAL) => {}
+            () = written => {}
+            Ok(()) = members.changed() => {}
+            Some(hint) = hints.recv() => follower.follow_hint(hint).await,
+            event = next_event(&mut events) => follower.follow_event(&event).await,
+        }
+    }
+}
+
+/// Returns the next event with the address of a server. Never returns after the end of gossip.
+async fn next_event(events: &mut broadcast::Receiver<UserEvent>) -> UserEvent {
+    loop {
+        match events.recv().await {
+            Ok(event) if *event.name == *SERVER_EVENT => return event,
+            Ok(_) | Err(RecvError::Lagged(_)) => {}
+            Err(RecvError::Closed) => pending().await,
+        }
+    }
+}
+
+impl Follower {
+    fn new(fetcher: Fetcher) -> Follower {
+        let (context, stored) = (&fetcher.context, fetcher.keeper.stored());
+        let managed = stored.secrets.as_ref().filter(|secrets| secrets.are_managed);
+        let pools = [(Kind::Lan, Some(&context.pool)), (Kind::Wan, context.wan_pool.as_ref())];
+        let pools = pools.into_iter().filter_map(|(kind, pool)| {
+            let steps =
+                Steps::new(managed.map(|secrets| keys_of(secrets, kind).to_vec()).unwrap_or_default());
+            Some(FollowedPool {
+                kind,
+                pool: pool?.clone(),
+                servers: ServerView::new(pool?.members()),
+                steps,
+                tag: None,
+                proves_until: None,
+            })
+        });
+        Follower {
+            pools: pools.collect(),
+            has_credential: stored
+                .secrets
+                .as_ref()
+                .is_some_and(|it| fetcher.keeper.is_credential_current(it)),
+            saved: stored.clone(),
+            attempts: 0,
+            asked_at: None,
+            announced: (0, now()),
+            unreadable: (0, now()),
+            logged: String::new(),
+            fetches: context.cluster.supervisor().job(&FETCH),
+            saves: context.cluster.supervisor().job(&SAVE),
+            fetcher,
+        }
+    }
+
+    async fn fetch_if_needed(&mut self) {
+        let stored = self.fetcher.keeper.stored();
+        let (own, announced) = (stored.secrets.as_ref(), self.announced_number());
+        if let Some(number) = announced.filter(|number| *number > self.announced.0) {
+            let cluster = &self.fetcher.context.cluster;
+            let members = if cluster.identity().server { 0 } else { cluster.member_count() as u32 };
+            (self.announced, self.attempts) =
+                ((number, now() + SPREAD_PER_MEMBER * fastrand::u32(..=members)), 0);
+        }
+        let is_behind = announced > own.map(|own| own.number)
+            || own.is_some_and(|own| own.are_managed && !self.has_credential);
+        let is_lost = self.asked_at.is_none() || self.is_lost();
+        let has_unreadable = self.has_unreadable_packets();
+        if !is_behind && !is_lost && !has_unreadable && (announced.is_none() || self.unreported().is_none()) {
+            self.attempts = 0;
+            return self.fetches.succeeded();
+        }
+        let retries = if is_behind || is_lost { RETRIES } else { REPORT_RETRIES };
+        let pause = self.attempts.checked_sub(1).map_or(Duration::ZERO, |attempts| retries.pause(attempts));
+        if has_unreadable || now() >= self.announced.1 && self.asked_at.is_none_or(|at| now() >= at + pause) {
+            let error = self.fetch(is_lost || has_unreadable, &[], !is_behind && !is_lost).await;
+            match error {
+                Some(FetchError::Refused(text)) => self.fetches.failed(text),
+                Some(FetchError::Unavailable(text)) if is_behind => self.fetches.failed(text),
+                _ => self.fetches.succeeded(),
+            }
+        }
+    }
+
+    /// Returns the highest number of a living server, or of the own catalog. `None` if no server hands out secrets.
+    fn announced_number(&self) -> Option<u64> {
+        let context = &self.fetcher.context;
+        let raft = context.cluster.raft().filter(|_| context.is_in_primary());
+        let stored = raft.and_then(|raft| Some(raft.catalog().agents_authority()?.shared.number));
+        self.pools
+            .iter()
+            .flat_map(FollowedPool::announced)
+            .map(|progress| progress.number)
+            .chain(stored)
+            .max()
+    }
+
+    /// Returns whether this agent has no contact with those that it needs. It may have missed a change of keys.
+    fn is_lost(&self) -> bool {
+        let Context { cluster, pool, wan_pool, .. } = &*self.fetcher.context;
+        match cluster.server() {
+            None => !*pool.admitted().borrow() || cluster.other_live_servers().is_empty(),
+            Some(_) if self.fetcher.is_secondary_server() && wan_pool.is_some() && !self.sees_primary() => {
+                true
+            }
+            Some(_) => cluster.leader().is_none(),
+        }
+    }
+
+    fn sees_primary(&self) -> bool {
+        let primary = self.fetcher.context.cluster.token_resolver().primary_datacenter();
+        let servers = self.pools.last().map(|wan| wan.servers.get()).unwrap_or_default();
+        servers.values().any(|server| server.status == Status::Alive && server.tag("dc") == Some(primary))
+    }
+
+    fn has_unreadable_packets(&mut self) -> bool {
+        let count = self.pools.iter().map(|it| it.pool.traffic().refused[OpenError::Key.index()].get()).sum();
+        let is_due = count > self.unreadable.0 && now() >= self.unreadable.1;
+        if is_due {
+            self.unreadable = (count, now() + UNREADABLE_PAUSE);
+        }
+        is_due
+    }
+
+    /// Returns the description of this agent if the servers have another one.
+    fn unreported(&self) -> Option<HostAgent> {
+        let (own, stored) = (self.fetcher.keeper.agent(), self.fetcher.keeper.stored());
+        let known = stored.secrets.as_ref().and_then(|secrets| secrets.agent.clone());
+        (known.map(|known| HostAgent { key_since: 0, key_index: 0, ..known }).as_ref() != Some(&own))
+            .then_some(own)
+    }
+
+    fn candidates(&self, addresses: &[IpAddr], kind: Kind) -> Vec<Candidate> {
+        let port = self.fetcher.context.cluster.identity().server_port;
+        addresses.iter().map(|address| ((*address, port).into(), kind)).collect()
+    }
+
+    /// Asks a server that an operator has named. The other hosts get its address while they still understand this one.
+    async fn follow_hint(&mut self, Hint { addresses, kind, reply }: Hint) {
+        let further = self.candidates(&addresses, kind);
+        let result = self.fetcher.fetch(&self.request(false), true, &further).await;
+        let Some(answer) =
+            result.ok().filter(|answer| answer.from.is_some_and(|from| further.contains(&from)))
+        else {
+            return;
+        };
+        if let Some((server, Kind::Lan)) = answer.from {
+            let address = server.ip().to_string().into_bytes();
+            let _pool_has_ended = self.fetcher.context.pool.fire(SERVER_EVENT.into(), address).await;
+            sleep(GOSSIP_WAIT).await;
+        }
+        self.adopt(answer, true).await;
+        let _caller_is_gone = reply.send(true);
+    }
+
+    /// Any member can send such an event, so known servers still come first.
+    async fn follow_event(&mut self, event: &UserEvent) {
+        let address = str::from_utf8(&event.payload).ok().and_then(|text| text.parse().ok());
+        if self.is_lost() {
+            let further = self.candidates(address.as_slice(), Kind::Lan);
+            self.fetch(true, &further, false).await;
+        }
+    }
+
+    fn request(&self, reports: bool) -> SecretsRequest {
+        let (keeper, identity) = (&self.fetcher.keeper, self.fetcher.context.cluster.identity());
+        let own = keeper.stored().secrets.as_ref().map_or(0, |secrets| secrets.number);
+        SecretsRequest {
+            datacenter: identity.datacenter.clone(),
+            node: identity.node_name.clone(),
+            key: keeper.key.public().to_vec(),
+            agent: if reports { self.unreported() } else { None },
+            number: own.max(self.announced_number().unwrap_or(0)),
+            needs_credential: !self.has_credential,
+            ..SecretsRequest::default()
+        }
+    }
+
+    async fn fetch(&mut self, is_lost: bool, further: &[Candidate], reports: bool) -> Option<FetchError> {
+        let error = match self.fetcher.fetch(&self.request(reports), is_lost, further).await {
+            Ok(answer) => {
+                self.adopt(answer, is_lost).await;
+                None
+            }
+            Err(error) => Some(error),
+        };
+        match &error {
+            Some(FetchError::Refused(error)) if *error != self.logged => {
+                tracing::warn!(error, "cannot fetch the secrets of this host");
+                self.logged.clone_from(error);
+            }
+            Some(error) => tracing::debug!(?error, "cannot fetch the secrets of this host"),
+            None => self.logged.clear(),
+        }
+        (self.asked_at, self.attempts) = (Some(now()), self.attempts.saturating_add(1));
+        self.fetcher.keeper.may_join.cancel();
+        error
+    }
+
+    /// Uses the secrets in an answer. An agent that was lost then joins the server that has sent them.
+    async fn adopt(&mut self, Answer { response, from, .. }: Answer, is_lost: bool) {
+        let (context, keeper) = (self.fetcher.context.clone(), self.fetcher.keeper.clone());
+        let (former, mut secrets) = (keeper.stored(), response.secrets);
+        if let Some(former) = former.secrets.as_ref().filter(|_| secrets.credential.is_empty()) {
+            secrets.credential.clone_from(&former.credential);
+        }
+        self.has_credential = keeper.is_credential_current(&secrets);
+        for pool in &mut self.pools {
+            let (keys, is_shared) =
+                (keys_of(&secrets, pool.kind), from.is_some_and(|(_, kind)| kind == pool.kind));
+            // While keys spread by gossip, this agent may have newer ones.
+            let applies = secrets.are_managed || former.secrets.is_none() || is_lost && is_shared;
+            if applies && keys != pool.steps.target {
+                pool.steps = Steps::new(keys.to_vec());
+            }
+            if is_shared && keys == pool.steps.target {
+                pool.steps.of_servers = pool.steps.of_servers.max(response.step);
+            }
+        }
+        let is_new = former.secrets.as_ref().is_none_or(|former| former.number != secrets.number);
+        if is_new {
+            self.attempts = 0;
+            if secrets.rotation.number > 0
+                && former.secrets.as_ref().is_some_and(|it| it.rotation != secrets.rotation)
+            {
+                tracing::info!(rotation = secrets.rotation.number, step = ?secrets.rotation.step, "following a rotation");
+            }
+        }
+        self.store(|stored| {
+            stored.requires_proofs &= secrets.are_managed;
+            stored.secrets = Some(secrets);
+        })
+        .await;
+        self.apply().await;
+        let shared = from.and_then(|(_, kind)| self.pools.iter().find(|pool| pool.kind == kind));
+        if let Some((pool, member)) =
+            shared.zip(response.member).filter(|_| is_lost && keeper.may_join.is_cancelled())
+        {
+            let is_alive =
+                pool.servers.get().values().any(|it| it.address == member && it.status == Status::Alive);
+            if !is_alive {
+                let _is_repeated_later = timeout(GOSSIP_WAIT, pool.pool.join(vec![member])).await;
+            }
+        }
+        if is_new && former.secrets.is_none() {
+            // The request for a certificate may have been refused, because the servers had another key.
+            context.cluster.servers_changed();
+        }
+    }
+}
+
+impl FollowedPool {
+    /// Returns how far the living servers are.
+    fn announced(&self) -> Vec<Progress> {
+        self.servers
+            .get()
+            .values()
+            .filter(|it| it.status == Status::Alive)
+            .filter_map(|it| Progress::of(it))
+            .collect()
+    }
+}
+
+fn keys_of(secrets: &HostSecrets, kind: Kind) -> &[Secret] {
+    if kind == Kind::Lan { &secrets.lan_keys } else { &secrets.wan_keys }
+}

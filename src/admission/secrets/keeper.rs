@@ -1,0 +1,214 @@
+//! The key and the current secrets of this host, as the tasks of an agent share them.
+
+use std::{
+    net::IpAddr,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use rustls::pki_types::CertificateDer;
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    key::{HostKey, HostProver, KEY_FILE, authority_key, is_credential_of},
+    stored::{Stored, authorities},
+};
+use lictor_catalog::{HostAgent, Secret};
+use lictor_cluster::{
+    AgentTokens, Identity,
+    pki::{CertificateInfo, first_certificate},
+};
+use lictor_gossip::{Control, Kind};
+use lictor_io::{
+    atomic_file,
+    mutex::lock,
+    net::tls::{AuthorityFiles, Tls, certificate_key, is_issued_by},
+};
+use lictor_rpc::{HostSecrets, KeyStep};
+
+pub struct Keeper {
+    identity: Arc<Identity>,
+    tls: Arc<Tls>,
+    pub(crate) key: Arc<HostKey>,
+    /// The place of the key in the configuration, if it was not there at the start.
+    missing_key_file: Option<PathBuf>,
+    pub(super) stored: watch::Sender<Arc<Stored>>,
+    /// The keys to which each pool changes, and how far it is.
+    pub(super) pools: Mutex<[(Vec<Secret>, KeyStep); 2]>,
+    pub(super) hints: mpsc::Sender<Hint>,
+    pub(super) hint_queue: Mutex<Option<mpsc::Receiver<Hint>>>,
+    /// Cancelled once this agent has secrets, or has tried to fetch them. Other members would refuse it before.
+    pub may_join: CancellationToken,
+    /// Cancelled once the servers have said that this host was removed.
+    pub(crate) removed: CancellationToken,
+}
+
+/// Addresses at which an operator expects a server.
+pub(super) struct Hint {
+    pub addresses: Vec<IpAddr>,
+    pub kind: Kind,
+    /// Gets whether that server has given this agent its secrets.
+    pub reply: oneshot::Sender<bool>,
+}
+
+/// Maximum number of waiting hints. Further ones are ignored.
+const HINTS_MAX: usize = 8;
+
+const HINT_WAIT: Duration = Duration::from_secs(8);
+
+impl Keeper {
+    /// Loads the key and the secrets, and makes `tls` trust the current authorities. A host of 0.1.0 gets its key now.
+    /// Returns `None` unless the agent was invited.
+    pub fn open(
+        identity: &Arc<Identity>,
+        tls: &Arc<Tls>,
+        data_dir: Option<&Path>,
+    ) -> Result<Option<Arc<Keeper>>, String> {
+        let settings = tls.current().settings().clone();
+        let (true, Some(files)) = (settings.auto_encrypt.is_invited, settings.internal_rpc.authorities)
+        else {
+            return Ok(None);
+        };
+        let (AuthorityFiles::File(path) | AuthorityFiles::Directory(path)) = files;
+        let key_file = path.with_file_name(KEY_FILE);
+        let (key, missing_key_file) = match read_key(&key_file)? {
+            Some(key) => (key, None),
+            None => (key_in_data(data_dir)?, Some(key_file)),
+        };
+        let stored = data_dir.map(Stored::read).transpose().unwrap_or_else(|error| {
+            tracing::warn!(error, "cannot read the secrets of this host: it asks the servers for them");
+            None
+        });
+        let (stored, may_join) = (stored.unwrap_or_default(), CancellationToken::new());
+        stored.apply_trust(tls);
+        if stored.secrets.is_some() {
+            may_join.cancel();
+        }
+        let (hints, hint_queue) = mpsc::channel(HINTS_MAX);
+        Ok(Some(Arc::new(Keeper {
+            identity: identity.clone(),
+            tls: tls.clone(),
+            key: key.into(),
+            missing_key_file,
+            stored: watch::Sender::new(stored.into()),
+            pools: Mutex::default(),
+            hints,
+            hint_queue: Mutex::new(Some(hint_queue)),
+            may_join,
+            removed: CancellationToken::new(),
+        })))
+    }
+
+    pub(super) fn stored(&self) -> Arc<Stored> {
+        self.stored.borrow().clone()
+    }
+
+    /// Returns how a pool proves and checks identities. `None` while the keys spread by gossip.
+    pub fn control(&self, kind: Kind) -> Option<Control> {
+        let stored = self.stored();
+        let secrets = stored.secrets.as_ref().filter(|it| it.are_managed && !it.credential.is_empty())?;
+        let authorities = authorities(secrets).filter_map(|pem| authority_key(pem)).collect();
+        let prover = Arc::new(HostProver { key: self.key.clone(), kind, authorities });
+        Some(Control { prover, credential: secrets.credential.clone(), is_required: stored.requires_proofs })
+    }
+
+    /// Returns whether the gossip keys come from the servers.
+    pub fn are_keys_managed(&self) -> bool {
+        self.stored().secrets.as_ref().is_some_and(|secrets| secrets.are_managed)
+    }
+
+    /// Replaces the tokens of the configuration, if there has been a rotation.
+    pub fn apply_tokens(&self, tokens: &AgentTokens) {
+        let stored = self.stored();
+        if !stored.token.0.is_empty() {
+            tokens.set_rotated(stored.token.clone(), stored.replication_token.clone());
+        }
+    }
+
+    /// Fetches the secrets from a server that gossip cannot reach. Returns whether a join is worth another attempt.
+    pub async fn find_server(&self, addresses: Vec<IpAddr>, kind: Kind) -> bool {
+        let (reply, found) = oneshot::channel();
+        self.hints.try_send(Hint { addresses, kind, reply }).is_ok()
+            && timeout(HINT_WAIT, found).await == Ok(Ok(true))
+    }
+
+    /// Returns the newest token of this host that it has fetched. A server uses it only once its catalog has it.
+    pub(crate) fn newest_token(&self) -> Option<Secret> {
+        Some(self.stored().secrets.as_ref()?.token.clone())
+    }
+
+    /// Returns what the servers should store about this agent.
+    pub(crate) fn agent(&self) -> HostAgent {
+        let own = self.tls.automatic().own;
+        let info = own.and_then(|own| CertificateInfo::from_der(own.end_entity_cert().ok()?).ok());
+        HostAgent {
+            is_key_in_data: self.missing_key_file.as_ref().is_some_and(|file| !file.exists()),
+            expires_secs: info.map_or(0, |info| info.not_after),
+            ..self.key.agent()
+        }
+    }
+
+    /// Returns whether the certificate of this agent has its key, and the authority that signs now has signed it.
+    pub(crate) fn has_current_certificate(&self) -> bool {
+        let (own, stored) = (self.tls.automatic().own, self.stored());
+        let Some(certificate) = own.as_ref().and_then(|own| own.end_entity_cert().ok()) else { return false };
+        let rotated = stored.secrets.as_ref().filter(|secrets| secrets.rotation.number > 0);
+        certificate_key(certificate).is_some_and(|key| key == self.key.public())
+            && rotated.is_none_or(|secrets| has_issued(&secrets.authority, certificate))
+    }
+
+    /// Returns whether other agents would accept the authority of a certificate. A server that was off may have a former one.
+    pub(crate) fn trusts_issuer(&self, certificate: &CertificateDer) -> bool {
+        let stored = self.stored();
+        let rotated = stored.secrets.as_ref().filter(|secrets| secrets.rotation.number > 0);
+        rotated.is_none_or(|secrets| authorities(secrets).any(|authority| has_issued(authority, certificate)))
+    }
+
+    /// Returns a receiver that is notified when the secrets change.
+    pub(crate) fn changes(&self) -> watch::Receiver<Arc<Stored>> {
+        self.stored.subscribe()
+    }
+
+    /// Returns whether the authority that signs now has signed the credential in `secrets`, for the key of this host.
+    pub(super) fn is_credential_current(&self, secrets: &HostSecrets) -> bool {
+        let host = (&*self.identity.datacenter, &*self.identity.node_name, self.identity.server);
+        secrets.credential.starts_with(self.key.public())
+            && authority_key(&secrets.authority)
+                .is_some_and(|key| is_credential_of(&secrets.credential, host, &key))
+    }
+
+    /// Returns the keys to which a pool changes, and how far it is.
+    pub(super) fn key_progress(&self, kind: Kind) -> (Vec<Secret>, KeyStep) {
+        lock(&self.pools)[kind as usize].clone()
+    }
+}
+
+fn has_issued(authority: &str, certificate: &CertificateDer) -> bool {
+    first_certificate(authority).is_ok_and(|authority| is_issued_by(certificate, &authority))
+}
+
+fn read_key(path: &Path) -> Result<Option<HostKey>, String> {
+    let parse = |bytes: Vec<u8>| HostKey::parse(String::from_utf8_lossy(&bytes).into());
+    atomic_file::read(path)?.map(parse).transpose().map_err(|error| format!("{}: {error}", path.display()))
+}
+
+/// Returns the key in the data directory, and creates it if it is missing. An agent with a full disk must still start.
+fn key_in_data(data_dir: Option<&Path>) -> Result<HostKey, String> {
+    let Some(path) = data_dir.map(|folder| folder.join(KEY_FILE)) else { return HostKey::create() };
+    if let Some(key) = read_key(&path)? {
+        return Ok(key);
+    }
+    let key = HostKey::create()?;
+    if let Err(error) = atomic_file::write(&path, key.pem().as_bytes()) {
+        tracing::warn!(
+            error,
+            "cannot store the key of this host; it registers another one at its next start"
+        );
+    }
+    Ok(key)
+}

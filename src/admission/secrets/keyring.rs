@@ -1,0 +1,78 @@
+//! Runs a change of `lictor keyring` where the gossip keys come from the servers.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::keeper::Keeper;
+use crate::{admit::Admissions, context::Context};
+use lictor_catalog::Secret;
+use lictor_gossip::{Kind, Operation, Pool, Refusal, Report};
+use lictor_rpc::{HostAction, HostOrigin, HostRequest, HostResponse, KeyStep, KeyringChange};
+
+/// Time in which the members must have the change. Another datacenter waits 30 s for the response of this one.
+const MEMBERS_WAIT: Duration = Duration::from_secs(20);
+
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Stores a change if this is the primary datacenter, which gets each such request. Then returns a report for each pool, once
+/// its living members have the change.
+pub async fn change_keyring(
+    context: &Arc<Context>,
+    keeper: &Keeper,
+    change: KeyringChange,
+    pools: &[(Kind, &Pool)],
+) -> Result<Vec<Report>, String> {
+    if matches!(&change, KeyringChange::Remove(key) if keeper.key_progress(Kind::Lan).0.first() == Some(key))
+    {
+        return Err(Refusal::Primary.to_string());
+    }
+    if let Some(server) = context.cluster.server().filter(|_| context.is_in_primary()) {
+        let address = context.cluster.identity().advertise;
+        let origin =
+            Some(HostOrigin { address, datacenter: context.datacenter().clone(), is_name_taken: false });
+        let request = HostRequest { action: HostAction::Keyring(change.clone()), origin, id: None };
+        let response = Admissions::new(context.clone(), server.clone()).answer(request, address).await;
+        if let HostResponse::Refused(reason) = response.map_err(|error| error.to_string())? {
+            return Err(reason);
+        }
+    }
+    join_all(pools.iter().map(|(kind, pool)| wait_for_members(keeper, *kind, pool, &change)))
+        .await
+        .into_iter()
+        .collect()
+}
+
+async fn wait_for_members(
+    keeper: &Keeper,
+    kind: Kind,
+    pool: &Pool,
+    change: &KeyringChange,
+) -> Result<Report, String> {
+    let deadline = Instant::now() + MEMBERS_WAIT;
+    loop {
+        let (keys, step) = keeper.key_progress(kind);
+        if step == KeyStep::Drop && is_applied(change, &keys) {
+            let mut report = pool.keyring(Operation::List, false).await.map_err(|error| error.to_string())?;
+            let counts = report.keys.values().chain(report.primary.values());
+            let fewest = counts.copied().min().unwrap_or(0);
+            if fewest == report.answered || Instant::now() >= deadline {
+                report.answered = fewest;
+                return Ok(report);
+            }
+        } else if Instant::now() >= deadline {
+            return Err("this server has not received the change from the primary datacenter".into());
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Returns whether these keys of a pool have a change. It may name the key of another pool.
+fn is_applied(change: &KeyringChange, keys: &[Secret]) -> bool {
+    match change {
+        KeyringChange::Install(key) => keys.contains(key),
+        KeyringChange::Use(key) => keys.iter().position(|own| own == key).is_none_or(|at| at == 0),
+        KeyringChange::Remove(key) => !keys.contains(key),
+    }
+}

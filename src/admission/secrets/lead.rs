@@ -1,0 +1,141 @@
+//! The duties of a leader. In the primary datacenter, it replaces the gossip key after a removal, and takes the steps of a
+//! rotation. In another one, it stores those steps.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::time::{sleep, timeout};
+
+use super::{keeper::Keeper, overview::Overview};
+use crate::{
+    admit::{now_or_latest, propose},
+    context::Context,
+    decide::secrets::next_write,
+};
+use lictor_catalog::{
+    Catalog, HostWrite, RotationStep, SecretsWrite, SharedSecrets, Subscribe, Table, Watcher,
+};
+use lictor_cluster::{Server, now};
+use lictor_gossip::Kind;
+use lictor_io::{
+    random,
+    supervisor::{self, Work},
+};
+use lictor_rpc::KeyStep;
+
+const WRITE: Work = Work {
+    kind: supervisor::Kind::Other,
+    failure: "the leader cannot replace the gossip key or go on with a rotation",
+    advice: "look at its log",
+};
+
+const UNMANAGED: Work = Work {
+    kind: supervisor::Kind::SecurityIgnored,
+    failure: "the gossip key can pose as any host, and neither `lictor remove` nor `lictor rotate` changes it",
+    advice: "upgrade all hosts to 0.2.0, and invite or remove the others",
+};
+
+const STUCK: Work = Work {
+    kind: supervisor::Kind::Other,
+    failure: "a rotation has not ended, so old secrets are still valid",
+    advice: "run `lictor rotate`, which goes on with it, and shows what it waits for",
+};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time for one step of a rotation, after which it is a problem.
+const STEP_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// Maximum number of names in a note. Further ones are only counted.
+const NAMES_MAX: usize = 10;
+
+/// Does these duties while this server leads. Never returns.
+pub async fn lead(context: Arc<Context>, keeper: Arc<Keeper>, server: Arc<Server>) {
+    let (raft, supervisor) = (server.raft(), context.cluster.supervisor());
+    let [writes, unmanaged, stuck] = [&WRITE, &UNMANAGED, &STUCK].map(|work| supervisor.job(work));
+    let mut watcher = Watcher::new(raft, vec![Table::AgentsAuthority.topic()]);
+    let mut step_since = (Default::default(), now());
+    loop {
+        let _is_written = timeout(INTERVAL, watcher.changed()).await;
+        let catalog = raft.catalog();
+        let leads_primary = raft.is_leader() && context.is_in_primary();
+        let shared = catalog.agents_authority().map(|it| &it.shared).filter(|_| leads_primary);
+        let overview = || Overview::new(&context, &catalog);
+
+        let obstacles = match shared {
+            Some(shared) if !shared.are_managed() => overview().obstacles(),
+            None if raft.is_leader()
+                && !context.is_in_primary()
+                && !keeper.are_keys_managed()
+                && keeper.newest_token().is_some() =>
+            {
+                vec!["the hosts that `lictor status` names in the primary datacenter".into()]
+            }
+            _ => Vec::new(),
+        };
+        unmanaged.report(&if obstacles.is_empty() { Ok(()) } else { Err(shorten(&obstacles)) });
+        unmanaged.escalate();
+        let is_stuck = shared.is_some_and(|shared| is_stuck(shared, &mut step_since));
+        stuck.report(&if is_stuck {
+            Err(format!("it is at the step {:?}", catalog.rotation().step))
+        } else {
+            Ok(())
+        });
+
+        let write = match shared {
+            Some(shared) if has_keys(&context, &keeper, shared) => {
+                next_write(shared, || !overview().obstacles().is_empty(), now_or_latest(), random::id)
+            }
+            None if raft.is_leader() && !context.is_in_primary() => step_to_store(&keeper, &catalog),
+            _ => None,
+        };
+        let Some(write) = write else {
+            writes.succeeded();
+            continue;
+        };
+        let is_key_change = matches!(write, SecretsWrite::ChangeKey { .. });
+        let result = propose(&server, HostWrite::Secrets(write)).await;
+        writes.report(&result);
+        match result {
+            Ok(()) if is_key_change => tracing::info!("replacing the gossip keys of all datacenters"),
+            Ok(()) => {}
+            Err(_) => sleep(INTERVAL).await,
+        }
+    }
+}
+
+/// Returns whether this server has completed the last change. Otherwise hosts could miss a key that others still use.
+fn has_keys(context: &Context, keeper: &Keeper, shared: &SharedSecrets) -> bool {
+    let is_done = |(keys, step): (Vec<_>, _)| keys.is_empty() || step == KeyStep::Drop;
+    keeper.stored().secrets.as_ref().is_some_and(|own| {
+        let lan = keeper.key_progress(Kind::Lan);
+        own.number == shared.number
+            && (!own.are_managed || lan.0 == own.lan_keys)
+            && is_done(lan)
+            && (context.wan_pool.is_none() || is_done(keeper.key_progress(Kind::Wan)))
+    })
+}
+
+fn step_to_store(keeper: &Keeper, catalog: &Catalog) -> Option<SecretsWrite> {
+    let (own, latest) = (catalog.rotation(), keeper.stored().secrets.as_ref()?.rotation.clone());
+    ((own.number, own.step) < (latest.number, latest.step)).then_some(SecretsWrite::Follow(latest))
+}
+
+/// `since` has the last step that this function has seen, and when that was.
+fn is_stuck(shared: &SharedSecrets, since: &mut ((u64, RotationStep), Instant)) -> bool {
+    let step = (shared.rotation.number, shared.rotation.step);
+    if since.0 != step {
+        *since = (step, now());
+    }
+    shared.rotation.is_running() && now() >= since.1 + STEP_TIME_MAX
+}
+
+fn shorten(names: &[String]) -> String {
+    let shown = names[..names.len().min(NAMES_MAX)].join(", ");
+    match names.len().saturating_sub(NAMES_MAX) {
+        0 => format!("this waits for {shown}"),
+        more => format!("this waits for {shown} and {more} more"),
+    }
+}

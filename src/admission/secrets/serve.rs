@@ -1,0 +1,187 @@
+//! Answers the requests for secrets on a server.
+//!
+//! A request passes through one server at most. A server that has missed the start of a rotation still believes false
+//! certificates, so it must not pass on what another one claims about a host.
+
+use super::{keeper::Keeper, key::credential, steps::current_keys};
+use crate::{
+    admit::{Admissions, AnswerError, now_or_latest, propose},
+    decide::{
+        place::Position,
+        progress::has_tokens,
+        secrets::{self, Sender},
+        sign::SignError,
+    },
+};
+use lictor_catalog::{COMMAND_VERSION, HostWrite, SecretsWrite, Subscribe};
+use lictor_gossip::Kind;
+use lictor_io::net::tls::host_key_id;
+use lictor_rpc::{
+    HostAction, HostOrigin, HostResponse, KeyStep, KeyringChange, RequestId, SecretsRequest, SecretsResponse,
+};
+
+const NOT_MANAGED: &str = "these servers hand out no secrets, because they were secured by hand";
+
+impl Admissions {
+    /// Answers a request whose key the first server has checked. `is_from_host` says whether that is this server.
+    pub(crate) async fn answer_secrets(
+        &self,
+        request: &SecretsRequest,
+        origin: HostOrigin,
+        is_from_host: bool,
+        id: Option<RequestId>,
+    ) -> Result<HostResponse, AnswerError> {
+        let Some(keeper) = &self.context.keeper else {
+            return Ok(HostResponse::Deferred(NOT_MANAGED.into()));
+        };
+        if keeper.removed.is_cancelled() {
+            return Ok(HostResponse::Deferred("this server was removed".into()));
+        }
+        let local = match self.position().0 {
+            Position::Secondary => self.answer_in_secondary(keeper, request).filter(|_| is_from_host),
+            position => self.answer_in_primary(request, position == Position::Leader).await?,
+        };
+        let mut response = match local {
+            Some(response) => response,
+            None if is_from_host => {
+                self.relay(HostAction::Secrets(request.clone().into()), origin, id).await?
+            }
+            None => return Err(AnswerError::NoLeader),
+        };
+        if let (HostResponse::Secrets(response), true) = (&mut response, is_from_host) {
+            self.add_own_pool(keeper, request, response).await?;
+        }
+        Ok(response)
+    }
+
+    /// Returns `None` if the leader must answer.
+    async fn answer_in_primary(
+        &self,
+        request: &SecretsRequest,
+        is_leader: bool,
+    ) -> Result<Option<HostResponse>, AnswerError> {
+        let raft = self.server.raft();
+        let write = match secrets::identify(&raft.catalog(), request, now_or_latest()) {
+            Sender::Host { write, .. } => write,
+            _ => None,
+        };
+        match write {
+            Some(_) if !is_leader => return Ok(None),
+            // While a server has 0.1.0, the host gets no more than it has, and reports again later.
+            Some(write) if raft.command_version() == COMMAND_VERSION => propose(&self.server, *write).await?,
+            _ => {}
+        }
+        let catalog = raft.catalog();
+        let Some(authority) =
+            catalog.agents_authority().filter(|it| is_leader || it.shared.number >= request.number)
+        else {
+            return Ok(None);
+        };
+        Ok(Some(match secrets::identify(&catalog, request, now_or_latest()) {
+            Sender::Host { token, host, has_stored_key, .. }
+                if has_stored_key || authority.shared.gossip_keys.is_empty() =>
+            {
+                let mut secrets = secrets::secrets_of(&catalog, authority, token, host);
+                if request.needs_credential && has_stored_key {
+                    secrets.credential =
+                        credential(authority, host, &request.key).map_err(AnswerError::Authorities)?;
+                }
+                HostResponse::Secrets(
+                    SecretsResponse { secrets, is_from_leader: is_leader, ..SecretsResponse::default() }
+                        .into(),
+                )
+            }
+            Sender::Host { .. } | Sender::UnknownKey => HostResponse::UnknownKey,
+            Sender::Refused(_) if !is_leader => return Ok(None),
+            // A removed host learns that from its standing.
+            Sender::Refused(error @ SignError::UnknownHost) => HostResponse::Deferred(error.to_string()),
+            Sender::Refused(error) => HostResponse::Refused(error.to_string()),
+        }))
+    }
+
+    /// Answers from the secrets of this server, so that a change of keys can end while the primary datacenter is cut off. Those
+    /// name the hosts that may have them, because the catalog here may lack a removal. Returns `None` if they are not enough.
+    fn answer_in_secondary(&self, keeper: &Keeper, request: &SecretsRequest) -> Option<HostResponse> {
+        let (stored, catalog, key) =
+            (keeper.stored(), self.server.raft().catalog(), host_key_id(&request.key));
+        let own = stored
+            .secrets
+            .as_ref()
+            .filter(|own| own.number >= request.number && has_tokens(&catalog, own))?;
+        let is_listed = own.client_keys.contains(&key) || own.server_keys.contains(&key);
+        let needs_primary = request.needs_credential || request.agent.is_some();
+        match secrets::identify(&catalog, request, 0) {
+            Sender::Host { token, host, has_stored_key: true, .. }
+                if is_listed && !needs_primary && host.datacenter == *self.context.datacenter() =>
+            {
+                let secrets = secrets::for_host(&catalog, own, token, host);
+                Some(HostResponse::Secrets(SecretsResponse { secrets, ..SecretsResponse::default() }.into()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Says how the host finds this server in gossip, and how far the keys have changed there.
+    async fn add_own_pool(
+        &self,
+        keeper: &Keeper,
+        request: &SecretsRequest,
+        response: &mut SecretsResponse,
+    ) -> Result<(), AnswerError> {
+        let (identity, secrets) = (self.context.cluster.identity(), &mut response.secrets);
+        let is_neighbour = request.datacenter == identity.datacenter;
+        // A server checks its own catalog before it uses a token.
+        if is_neighbour
+            && secrets.wan_keys.is_empty()
+            && !self.context.is_in_primary()
+            && !self.wait_for_token(&secrets.token).await
+        {
+            return Err(AnswerError::Relay(
+                "this datacenter has not copied the token of the host yet".into(),
+            ));
+        }
+        let (kind, pool, keys, member) = match is_neighbour {
+            true => (
+                Kind::Lan,
+                Some(&self.context.pool),
+                &mut secrets.lan_keys,
+                Some((identity.advertise, identity.serf_lan_port)),
+            ),
+            false => {
+                let member = identity.serf_wan_port.map(|port| (identity.advertise_wan, port));
+                (Kind::Wan, self.context.wan_pool.as_ref(), &mut secrets.wan_keys, member)
+            }
+        };
+        let (target, step) = keeper.key_progress(kind);
+        (response.member, response.step) =
+            (member.map(Into::into), if target == *keys { step } else { KeyStep::Accept });
+        // Since a host with 0.1.0 has joined, `lictor keyring` changes the keys by gossip, so the stored ones may be outdated.
+        if let Some(pool) = pool.filter(|_| !secrets.are_managed && !keys.is_empty())
+            && let Some(current) = current_keys(pool).await
+        {
+            (*keys, response.step) = (current, KeyStep::Drop);
+        }
+        Ok(())
+    }
+
+    /// Stores a change of `lictor keyring` on the leader of the primary datacenter.
+    pub(crate) async fn change_keys(&self, change: &KeyringChange) -> Result<HostResponse, AnswerError> {
+        let catalog = self.server.raft().catalog();
+        let Some(shared) = catalog.agents_authority().map(|it| &it.shared).filter(|it| it.are_managed())
+        else {
+            return Ok(HostResponse::Refused("a host with lictor 0.1.0 has just joined; try again".into()));
+        };
+        match secrets::change_keys(&catalog, shared, change) {
+            Ok(keys) if keys == shared.gossip_keys => {}
+            Ok(keys) => {
+                propose(
+                    &self.server,
+                    HostWrite::Secrets(SecretsWrite::SetKeys { keys, number: shared.number }),
+                )
+                .await?
+            }
+            Err(reason) => return Ok(HostResponse::Refused(reason)),
+        }
+        Ok(HostResponse::KeyringChanged)
+    }
+}

@@ -1,0 +1,130 @@
+//! The file in which an invited agent keeps what it has fetched from the servers. It replaces parts of the configuration,
+//! which the agent cannot write.
+
+use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use lictor_catalog::{RotationStep, Secret, Text};
+use lictor_cluster::pki::first_certificate;
+use lictor_io::{
+    atomic_file,
+    net::tls::{Tls, Trust},
+};
+use lictor_rpc::HostSecrets;
+
+/// Its name in the data directory.
+pub const SECRETS_FILE: &str = "host-secrets.json";
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Stored {
+    /// `None` until a server has responded.
+    pub(super) secrets: Option<HostSecrets>,
+    /// Whether all members have had time to sign their records.
+    pub(super) requires_proofs: bool,
+    /// The token of the host in use. Empty before the first rotation.
+    pub token: Secret,
+    /// The token for replication in use. Empty before the first rotation.
+    pub(super) replication_token: Secret,
+    /// The last known servers of the primary datacenter, on a server of another one.
+    pub(super) primary_servers: BTreeSet<SocketAddr>,
+}
+
+impl Stored {
+    /// Returns the default if there is no file.
+    pub fn read(data_dir: &Path) -> Result<Stored, String> {
+        let path = data_dir.join(SECRETS_FILE);
+        let invalid = || format!("{}: the file is damaged; expected JSON from lictor", path.display());
+        atomic_file::read(&path)?
+            .map_or(Ok(Stored::default()), |bytes| Stored::parse(&bytes).ok_or_else(invalid))
+    }
+
+    pub fn parse(bytes: &[u8]) -> Option<Stored> {
+        serde_json::from_slice(bytes).ok()
+    }
+
+    pub(super) fn write(&self, data_dir: &Path) -> Result<(), String> {
+        let bytes = serde_json::to_vec(self).map_err(|error| error.to_string())?;
+        atomic_file::write(&data_dir.join(SECRETS_FILE), &bytes)
+    }
+
+    /// Returns the certificates that have replaced those in `ca_file`, as PEM. `None` before the first rotation.
+    pub fn rotated_authorities(&self) -> Option<String> {
+        let secrets = self.secrets.as_ref().filter(|secrets| secrets.rotation.number > 0)?;
+        Some(authorities(secrets).map(|pem| &**pem).collect())
+    }
+
+    /// Replaces the authorities of `ca_file`, if there has been a rotation.
+    pub fn apply_trust(&self, tls: &Tls) {
+        let Some(secrets) = self.secrets.as_ref().filter(|it| it.rotation.number > 0) else { return };
+        let new_authority = match secrets.rotation.step {
+            RotationStep::Pin => "",
+            RotationStep::LockOut => &secrets.rotation.other_authority,
+            RotationStep::Replace | RotationStep::Drop | RotationStep::Done => &secrets.authority,
+        };
+        let trust = Some(Arc::new(Trust {
+            authorities: authorities(secrets).filter_map(|pem| first_certificate(pem).ok()).collect(),
+            new_authority: first_certificate(new_authority).ok(),
+            servers: secrets.server_keys.clone(),
+            clients: secrets.client_keys.clone(),
+        }));
+        if tls.automatic().trust != trust {
+            tls.change_automatic(|automatic| automatic.trust = trust);
+        }
+    }
+}
+
+/// Returns the certificates of the trusted authorities, as PEM.
+pub(super) fn authorities(secrets: &HostSecrets) -> impl Iterator<Item = &Text> {
+    [&secrets.authority, &secrets.rotation.other_authority].into_iter().filter(|pem| !pem.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        authority::{create_agents_authority, issue},
+        decide::sign::Permit,
+        secrets::HostKey,
+    };
+    use lictor_catalog::{HostIdentity, Rotation};
+    use lictor_io::net::tls::{Loaded, Settings};
+
+    #[test]
+    fn old_authority_counts_only_with_a_stored_key_and_its_role() {
+        let [old, new] = [(); 2].map(|()| create_agents_authority().unwrap());
+        let [server, client, thief] = [(); 3].map(|()| HostKey::create().unwrap());
+        let tls = Tls::from(Loaded::load(&Settings::default()).unwrap());
+        for (step, signing, other) in [
+            (RotationStep::Pin, &old, None),
+            (RotationStep::LockOut, &old, Some(&new)),
+            (RotationStep::Replace, &new, Some(&old)),
+        ] {
+            let other_authority = other.map(|other| other.certificate.clone()).unwrap_or_default();
+            let secrets = HostSecrets {
+                authority: signing.certificate.clone(),
+                rotation: Rotation { number: 1, step, other_authority, ..Rotation::default() },
+                server_keys: [server.id()].into(),
+                client_keys: [client.id()].into(),
+                ..HostSecrets::default()
+            };
+            Stored { secrets: Some(secrets), ..Stored::default() }.apply_trust(&tls);
+            let found = [
+                (&old, &server, true),
+                (&old, &client, false),
+                (&old, &client, true),
+                (&old, &thief, false),
+                (&old, &thief, true),
+                (&new, &thief, true),
+            ]
+            .map(|(authority, key, is_server)| {
+                let host = &HostIdentity { datacenter: "dc1".into(), is_server, ..HostIdentity::default() };
+                let permit = Permit { authority, accessor: key.id(), host };
+                let signed = issue(permit, &key.request().unwrap().request, "consul", 0).unwrap();
+                tls.automatic().trust.unwrap().accepts(&first_certificate(&signed).unwrap())
+            });
+            assert_eq!(found, [true, true, false, false, false, step > RotationStep::Pin], "{step:?}");
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Reads how far the hosts have followed a change of the secrets, for `lictor remove` and `lictor rotate`.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::{
+    client::{Client, ClientError, Request},
+    failure::{Failure, ResultExt},
+    output::value_text,
+};
+use lictor_admission::secrets::Overview;
+
+/// The primary datacenter, which has the secrets.
+pub struct Secrets {
+    /// Empty if it is the datacenter of the agent.
+    pub primary: String,
+}
+
+/// Time limit for the response of a datacenter.
+const DATACENTER_WAIT: Duration = Duration::from_secs(10);
+
+/// Maximum number of names in a line. Further ones are only counted.
+const NAMES_MAX: usize = 20;
+
+impl Secrets {
+    pub async fn find(client: &Client) -> Result<Secrets, Failure> {
+        let replication = client.read::<Value>(Request::get("/v1/acl/replication")).await;
+        Ok(Secrets {
+            primary: value_text(
+                &replication.context("Error finding the primary datacenter")?["SourceDatacenter"],
+            ),
+        })
+    }
+
+    pub fn request(datacenter: &str) -> Request {
+        Request::get("/v1/acl/secrets").with("dc", datacenter).deadline(DATACENTER_WAIT)
+    }
+
+    pub async fn read(&self, client: &Client) -> Result<Overview, ClientError> {
+        client.read(Secrets::request(&self.primary)).await.map_err(|error| match error {
+            ClientError::Status(404, _) => {
+                ClientError::Status(404, "this agent and the servers need lictor 0.2.0".into())
+            }
+            error => error,
+        })
+    }
+}
+
+/// Returns the hosts and datacenters that have not completed the last change, as a text.
+pub async fn awaited(client: &Client, secrets: &Secrets) -> String {
+    let overview = match secrets.read(client).await {
+        Ok(overview) => overview,
+        Err(error) => return format!("the servers: {error}"),
+    };
+    let mut names = Vec::from_iter(overview.awaited_hosts.iter().map(ToString::to_string));
+    for datacenter in &overview.awaited_datacenters {
+        let hosts = client
+            .read(Secrets::request(datacenter))
+            .await
+            .map(|it: Overview| it.awaited_hosts)
+            .unwrap_or_default();
+        names.extend(hosts.is_empty().then(|| format!("the datacenter {datacenter}")));
+        names.extend(hosts.iter().map(|host| format!("{host} in {datacenter}")));
+    }
+    names.extend(
+        overview
+            .silent_datacenters
+            .iter()
+            .map(|name| format!("the datacenter {name}, which has no living server")),
+    );
+    list(&names)
+}
+
+/// Returns the first names as a text.
+pub fn list(names: &[String]) -> String {
+    match names.split_at_checked(NAMES_MAX) {
+        _ if names.is_empty() => "the leader".into(),
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}

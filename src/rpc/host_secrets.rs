@@ -1,0 +1,78 @@
+//! The request with which an invited host fetches its secrets. The host signs a value that only this TLS connection has,
+//! so a false server cannot pass the request on to a real one.
+
+use std::{collections::BTreeSet, net::SocketAddr};
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use lictor_catalog::{HostAgent, Rotation, Secret, Text};
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SecretsRequest {
+    pub datacenter: Text,
+    pub node: Text,
+    /// The public key of the host. The first server checks `signature` with it.
+    pub key: Vec<u8>,
+    pub signature: Vec<u8>,
+    /// The token of the host, only after [`HostResponse::UnknownKey`](super::HostResponse::UnknownKey).
+    pub token: Option<Secret>,
+    /// What the servers should store about the agent. That needs the leader of the primary datacenter.
+    pub agent: Option<HostAgent>,
+    /// The highest number that the host has seen. Only that leader responds with a lower one.
+    pub number: u64,
+    /// Whether the host needs a new credential. Only the primary datacenter can sign one.
+    pub needs_credential: bool,
+}
+
+/// All that a host needs from the servers, except its certificate.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostSecrets {
+    /// See [`SharedSecrets::number`](lictor_catalog::SharedSecrets::number).
+    pub number: u64,
+    pub token: Secret,
+    /// Empty, except for a server of a secondary datacenter.
+    pub replication_token: Secret,
+    /// The authority's signature of the name, the role and the key of the host. Empty unless it was requested.
+    pub credential: Vec<u8>,
+    /// See [`SharedSecrets::are_managed`](lictor_catalog::SharedSecrets::are_managed).
+    pub are_managed: bool,
+    /// The gossip keys of the host's datacenter in base64, with the primary one first.
+    pub lan_keys: Vec<Secret>,
+    /// The keys between datacenters. Empty for a client agent.
+    pub wan_keys: Vec<Secret>,
+    /// The certificate of the authority that signs, as PEM.
+    pub authority: Text,
+    pub rotation: Rotation,
+    /// The IDs of the keys of all servers.
+    pub server_keys: BTreeSet<Uuid>,
+    /// The IDs of the keys of the client agents in the host's datacenter. Empty for a client agent.
+    pub client_keys: BTreeSet<Uuid>,
+    /// What the servers have stored about the agent.
+    pub agent: Option<HostAgent>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SecretsResponse {
+    pub secrets: HostSecrets,
+    pub is_from_leader: bool,
+    /// The gossip address of the first server, in the pool that it shares with the host.
+    pub member: Option<SocketAddr>,
+    /// How far that server has changed to these keys in that pool.
+    pub step: KeyStep,
+}
+
+/// How far an agent has changed to new gossip keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum KeyStep {
+    /// It accepts the new keys, and still encrypts with its former one.
+    #[default]
+    Accept,
+    /// It encrypts with the new key, and still accepts the former ones.
+    Use,
+    /// It has only the new keys.
+    Drop,
+}
