@@ -36,6 +36,7 @@ mod replica;
 mod restart;
 mod rpc_rights;
 mod rpc_tls;
+mod secrets;
 mod servers;
 mod versions;
 mod xds;

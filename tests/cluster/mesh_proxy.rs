@@ -2,7 +2,7 @@
 
 mod peers;
 mod sidecars;
-mod traffic;
+pub mod traffic;
 
 use std::{
     collections::BTreeSet,
