@@ -78,8 +78,11 @@ fn hosts_that_have_missed_a_change_catch_up() {
     fir.empty_data();
     links().cut_off(ivy.address, &[oak.address, elm.address]);
     sleep(60);
-    remove_any(&oak);
-    remove_any(&oak);
+    for _ in 0..2 {
+        let former = oak.keys("local").remove(0);
+        remove_any(&oak);
+        assert!(!oak.keys("local").contains(&former));
+    }
 
     links().heal();
     [&mut ash, &mut fir, &mut yew, &mut far].into_iter().for_each(Site::restart);
