@@ -20,7 +20,7 @@ pub struct SecretsRequest {
     pub token: Option<Secret>,
     /// What the servers should store about the agent. That needs the leader of the primary datacenter.
     pub agent: Option<HostAgent>,
-    /// The highest number that the host has seen. Only that leader responds with a lower one.
+    /// The newest version of the secrets that the host has seen. Only that leader sends an older one.
     pub number: u64,
     /// Whether the host needs a new credential. Only the primary datacenter can sign one.
     pub needs_credential: bool,

@@ -218,7 +218,7 @@ pub fn withdraw(catalog: &Catalog, secret: &Secret, now: u64) -> Result<Option<H
     }))
 }
 
-/// Returns whether an old backup has this token of a host, and a rotation has locked its holder out. It must not remove the host.
+/// Returns whether a rotation is replacing this token of a host. An old backup has it, so it must not remove the host.
 pub fn is_exposed(catalog: &Catalog, secret: &Secret) -> bool {
     let host = catalog.token_by_secret(&secret.0).and_then(|token| token.host.as_deref());
     host.is_some_and(|host| {

@@ -165,7 +165,7 @@ pub(crate) fn change_keys(
 }
 
 /// Returns what the leader of the primary datacenter writes next. It has completed the last change of keys itself.
-/// `is_awaiting` says whether a host or a datacenter has not, or has no key.
+/// `is_awaiting` says whether a host or a datacenter has not completed that change, or has not registered a key.
 pub(crate) fn next_write(
     shared: &SharedSecrets,
     is_awaiting: impl FnOnce() -> bool,

@@ -52,7 +52,7 @@ pub struct Keeper {
 pub(super) struct Hint {
     pub addresses: Vec<IpAddr>,
     pub kind: Kind,
-    /// Gets whether that server has given this agent its secrets.
+    /// Receives whether that server has given this agent its secrets.
     pub reply: oneshot::Sender<bool>,
 }
 

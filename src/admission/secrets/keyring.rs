@@ -68,7 +68,7 @@ async fn wait_for_members(
     }
 }
 
-/// Returns whether these keys of a pool have a change. It may name the key of another pool.
+/// Returns whether a change is visible in the keys of a pool. The change may name the key of another pool.
 fn is_applied(change: &KeyringChange, keys: &[Secret]) -> bool {
     match change {
         KeyringChange::Install(key) => keys.contains(key),

@@ -36,7 +36,7 @@ pub struct Overview {
     pub awaited_hosts: Vec<Text>,
     /// The other datacenters that have not completed it, and have a living server.
     pub awaited_datacenters: Vec<Text>,
-    /// Those without one.
+    /// The other datacenters that have not completed it, and have no living server.
     pub silent_datacenters: Vec<Text>,
     pub tokens: Vec<ListedToken>,
     /// The auth methods that a rotation ends.

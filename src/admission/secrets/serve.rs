@@ -93,7 +93,7 @@ impl Admissions {
             }
             Sender::Host { .. } | Sender::UnknownKey => HostResponse::UnknownKey,
             Sender::Refused(_) if !is_leader => return Ok(None),
-            // A removed host learns that from its standing.
+            // A removed host learns of its removal through another request.
             Sender::Refused(error @ SignError::UnknownHost) => HostResponse::Deferred(error.to_string()),
             Sender::Refused(error) => HostResponse::Refused(error.to_string()),
         }))

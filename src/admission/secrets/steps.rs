@@ -18,7 +18,7 @@ pub(super) struct Steps {
     pub step: Option<KeyStep>,
     /// The latest step that a server is known to have reached with these keys.
     pub of_servers: KeyStep,
-    /// When a server goes on.
+    /// The time at which a server takes the next step.
     due: Instant,
 }
 

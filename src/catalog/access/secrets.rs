@@ -10,11 +10,11 @@ use uuid::{Builder, Uuid};
 use super::{AgentsAuthority, HostIdentity, Links, Secret, Token, checks::check_secret};
 use crate::{Catalog, RecordKey, Text, acl::Builtin, command::write::Write};
 
-/// What all hosts follow.
+/// The gossip keys and the state of the rotation, which all hosts fetch.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SharedSecrets {
-    /// Grows with each change that hosts must fetch.
+    /// The version of the secrets. It grows with each change that hosts must fetch.
     pub number: u64,
     /// The primary key comes first. Empty until all hosts have had a key of their own.
     pub gossip_keys: Vec<GossipKey>,
@@ -364,7 +364,7 @@ fn derive_secret(seed: &Secret, accessor: Uuid) -> Secret {
     Secret(derive(seed, "secret", accessor).to_string().into())
 }
 
-/// Returns a random ID that is the same on all servers.
+/// Derives an unpredictable ID, which is the same on all servers.
 fn derive(seed: &Secret, purpose: &str, of: Uuid) -> Uuid {
     let sum = digest(&SHA256, format!("{purpose} {of} {}", seed.0).as_bytes());
     Builder::from_random_bytes(std::array::from_fn(|at| sum.as_ref()[at])).into_uuid()

@@ -176,7 +176,7 @@ fn speaks_for_datacenter(context: &Context, secrets: &HostSecrets) -> bool {
     progress::awaited_hosts(&raft.catalog(), context.datacenter(), &members, goal).is_empty()
 }
 
-/// Returns all that the control of a pool depends on.
+/// Returns the values from which the [`Control`] of a pool is built.
 fn control_inputs(stored: &Stored) -> Option<(bool, &[u8], Vec<&Text>)> {
     let secrets = stored.secrets.as_ref().filter(|secrets| secrets.are_managed)?;
     Some((stored.requires_proofs, &secrets.credential, authorities(secrets).collect()))

@@ -42,9 +42,9 @@ struct Follower {
     attempts: u32,
     /// `None` before the first attempt.
     asked_at: Option<Instant>,
-    /// The highest number that a server has announced, and from when on this agent asks for it.
+    /// The newest version of the secrets that a server has announced, and the earliest time to fetch it.
     announced: (u64, Instant),
-    /// The number of packets with an unknown key, and from when on further ones are a reason to ask.
+    /// The count of packets with an unknown key, and the earliest time at which further ones cause a request.
     unreadable: (u64, Instant),
     /// The last refusal in the log.
     logged: String,
@@ -82,7 +82,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Least time between two rounds.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Pauses between the requests of an agent that lacks something. A report about the agent has more time.
+/// Pauses between requests for missing secrets. Requests that only report this agent's state are repeated less often.
 const RETRIES: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(8));
 const REPORT_RETRIES: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(30));
 
@@ -197,7 +197,7 @@ impl Follower {
         }
     }
 
-    /// Returns the highest number of a living server, or of the own catalog. `None` if no server hands out secrets.
+    /// Returns the newest version of the secrets on a living server or in the own catalog. `None` if no server has any.
     fn announced_number(&self) -> Option<u64> {
         let context = &self.fetcher.context;
         let raft = context.cluster.raft().filter(|_| context.is_in_primary());
@@ -210,7 +210,7 @@ impl Follower {
             .max()
     }
 
-    /// Returns whether this agent has no contact with those that it needs. It may have missed a change of keys.
+    /// Returns whether this agent reaches no server, leader or primary datacenter. It may have missed a change of keys.
     fn is_lost(&self) -> bool {
         let Context { cluster, pool, wan_pool, .. } = &*self.fetcher.context;
         match cluster.server() {
