@@ -13,6 +13,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     connect::{ConnectError, Connector, removal},
+    connection_task::run_after_callers,
     joined_frames::JoinedFrames,
     sender::Sender,
 };
@@ -64,7 +65,8 @@ impl ServerConnection {
     /// Returns whether the server responds to `ping` within `wait`. Calls that check at the same time share the result.
     pub async fn responds(&self, wait: Duration, ping: impl Future) -> bool {
         let start = Instant::now();
-        let mut check = self.check.lock().await;
+        // The check of another call may have a longer time limit.
+        let Ok(mut check) = timeout(wait, self.check.lock()).await else { return false };
         if let Some((_, responds)) = check.filter(|(at, _)| *at >= start) {
             return responds;
         }
@@ -140,7 +142,7 @@ impl ServerConnection {
             // Pending calls receive the error themselves.
             tokio::select! {
                 biased;
-                _ = connection => {}
+                _ = run_after_callers(connection) => {}
                 () = removed => {}
                 () = ping_until_silent(pings) => {}
             }

@@ -12,6 +12,7 @@ use hyper::{Request, Response, body::Incoming};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 use tokio_stream::Stream;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tonic::{
     Code, Status, Streaming,
     body::Body,
@@ -30,6 +31,7 @@ use super::{
     },
     rows::{NodeResponse, Rows},
 };
+use lictor_io::task::SpawnBoxed;
 
 /// Does nothing. The response shows that the server's process runs.
 pub const PING: &str = "/lictor.agents.v1/Ping";
@@ -61,10 +63,12 @@ impl Stream for Parts {
 /// Time limit for the first message of a streamed request.
 const HEAD_WAIT: Duration = Duration::from_secs(10);
 
+/// Answers a call. The result runs in the task of the connection, so work that may take long starts a task in `tasks`.
 pub fn answer(
     handler: Arc<dyn Handler>,
     permission: &Permission,
     request: Request<Incoming>,
+    tasks: &TaskTracker,
 ) -> Pending<Response<Body>> {
     if let Err(reason) =
         permission.check(matches!(request.uri().path(), DESCRIBE | FOLLOW | PROBE | REPORT | STREAMS))
@@ -78,8 +82,8 @@ pub fn answer(
     {
         return Box::pin(std::future::ready(Status::permission_denied(text).into_http()));
     }
-    match request.uri().path() {
-        PING => unary(request, |Empty {}| Box::pin(std::future::ready(Ok(Empty {})))),
+    let work = match request.uri().path() {
+        PING => return unary(request, |Empty {}| Box::pin(std::future::ready(Ok(Empty {})))),
         PROPOSE => {
             let is_from_server = permission.check(true).is_ok();
             unary(request, move |request: ProposeRequest| {
@@ -116,15 +120,27 @@ pub fn answer(
             Box::pin(async move { grpc().server_streaming(method, request).await })
         }
         HTTP => {
+            let tasks = tasks.clone();
             let method: Method<Streaming<Bytes>, Parts> =
-                Method(Box::new(move |request| Box::pin(http(handler.clone(), request))));
-            Box::pin(async move { grpc().streaming(method, request).await })
+                Method(Box::new(move |request| Box::pin(http(handler.clone(), request, tasks.clone()))));
+            return Box::pin(async move { grpc().streaming(method, request).await });
         }
         other => {
             let unknown = Status::unimplemented(format!("{other}: this server does not support this method"));
             Box::pin(std::future::ready(unknown.into_http()))
         }
-    }
+    };
+    let response = in_own_task(tasks, work);
+    Box::pin(async { response.await.unwrap_or_else(Status::into_http) })
+}
+
+/// Starts a task, which is cancelled with its call.
+fn in_own_task<T: Send + 'static>(
+    tasks: &TaskTracker,
+    work: Pending<T>,
+) -> impl Future<Output = Result<T, Status>> + use<T> {
+    let task = AbortOnDropHandle::new(tasks.spawn_boxed(work));
+    async { task.await.map_err(|_| Status::unknown("stream closed")) }
 }
 
 fn unary<Q: DeserializeOwned, A: Serialize + 'static>(
@@ -162,12 +178,18 @@ async fn node(handler: Arc<dyn Handler>, request: Bytes) -> Result<Parts, Status
     Ok(Parts(Box::pin(tokio_stream::iter(parts))))
 }
 
-async fn http(handler: Arc<dyn Handler>, request: Streaming<Bytes>) -> Result<Parts, Status> {
+async fn http(
+    handler: Arc<dyn Handler>,
+    request: Streaming<Bytes>,
+    tasks: TaskTracker,
+) -> Result<Parts, Status> {
     let received = timeout(HEAD_WAIT, body_parts::split(request)).await;
     let (head, body) =
         received.map_err(|_| Status::deadline_exceeded("Http: received no head in time"))??;
     let head = head.ok_or_else(|| Status::from(Failure::Other("Http: no head".into())))?;
-    let (response, pieces) = handler.http(head, body).await?;
+    let is_quick = handler.is_quick(&head);
+    let work = handler.http(head, body);
+    let (response, pieces) = if is_quick { work.await? } else { in_own_task(&tasks, work).await?? };
     Ok(Parts(Box::pin(body_parts::join(response, pieces))))
 }
 

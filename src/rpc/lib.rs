@@ -25,6 +25,7 @@ mod call_error;
 mod codec;
 mod connect;
 mod connection;
+mod connection_task;
 mod counters;
 mod dispatch;
 mod enrollment;

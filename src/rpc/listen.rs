@@ -17,7 +17,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
-use hyper::{body::Body as _, rt::Executor as _};
+use hyper::body::Body as _;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -25,7 +25,8 @@ use super::{
     accept::{Accepted, Acceptor, Permission},
     agent_tls::AgentTls,
     connect::{Stream, removal, serve_on, socket},
-    connection::{CONNECTION_WINDOW_BYTES, KEEP_ALIVE, KEEP_ALIVE_WAIT, STREAM_WINDOW_BYTES, Tasks},
+    connection::{CONNECTION_WINDOW_BYTES, KEEP_ALIVE, KEEP_ALIVE_WAIT, STREAM_WINDOW_BYTES},
+    connection_task::Calls,
     counters::Counters,
     dispatch, enrollment,
     joined_frames::JoinedFrames,
@@ -133,7 +134,7 @@ impl Server {
         workers: Executor,
     ) -> io::Result<()> {
         let listener = self.listener.start()?;
-        let tasks = Tasks { tracker: TaskTracker::new(), stop: CancellationToken::new() };
+        let tasks = TaskTracker::new();
         let acceptor = Arc::new(self.acceptor);
         let (limiter, server_limiter) = (Arc::<ClientLimiter>::default(), Arc::<ClientLimiter>::default());
         let handle = |(mut stream, from): (net::Stream, SocketAddr)| {
@@ -169,9 +170,8 @@ impl Server {
             })
         };
         net::serve(listener, &shutdown, handle).await;
-        tasks.stop.cancel();
-        tasks.tracker.close();
-        tasks.tracker.wait().await;
+        tasks.close();
+        tasks.wait().await;
         Ok(())
     }
 }
@@ -194,7 +194,7 @@ struct Connection {
     acceptor: Arc<Acceptor>,
     handler: Arc<dyn Handler>,
     counters: Arc<Counters>,
-    tasks: Tasks,
+    tasks: TaskTracker,
     handshake_wait: Duration,
     shutdown: CancellationToken,
     /// The thread of the listener.
@@ -275,7 +275,8 @@ impl Connection {
     /// Serves requests over HTTP/2. If the caller has no permission at all, they are rejected until `deadline`.
     async fn serve_http(self, stream: Stream, permission: Permission, deadline: Instant) {
         let has_request = Arc::new(AtomicBool::new(false));
-        let mut http = http2::builder(move |task| self.tasks.execute(task));
+        let mut calls = Calls::default();
+        let mut http = http2::builder(calls.adder());
         http.keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE_WAIT)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -290,7 +291,7 @@ impl Connection {
             request_flag.store(true, Ordering::Relaxed);
             counters.requests.add(1);
             let (answer, counters) =
-                (dispatch::answer(handler.clone(), &permission, request), counters.clone());
+                (dispatch::answer(handler.clone(), &permission, request, &self.tasks), counters.clone());
             Box::pin(async move {
                 let response = answer.await;
                 // A response without a body carries an error in its headers.
@@ -304,7 +305,7 @@ impl Connection {
         let finished = loop {
             tokio::select! {
                 biased;
-                _ = connection.as_mut() => break true,
+                () = calls.serve(connection.as_mut()) => break true,
                 () = self.shutdown.cancelled() => break false,
                 () = handshake.as_mut(), if handshake_pending => {
                     handshake_pending = false;
@@ -319,7 +320,7 @@ impl Connection {
         };
         if !finished {
             connection.as_mut().graceful_shutdown();
-            let _ = timeout(STOP_WAIT, connection).await;
+            let _ = timeout(STOP_WAIT, calls.serve(connection)).await;
         }
     }
 }

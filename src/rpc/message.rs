@@ -61,6 +61,11 @@ pub trait Handler: Send + Sync + 'static {
         body: Pieces,
     ) -> Pending<Result<(HttpResponse, Pieces), Failure>>;
 
+    /// Returns whether a request of the HTTP API is so little work that other calls of its connection may wait for it.
+    fn is_quick(&self, _request: &HttpRequest) -> bool {
+        false
+    }
+
     /// Answers a DNS query.
     fn dns(self: Arc<Self>, request: DnsRequest) -> Pending<Result<DnsResponse, Failure>>;
 

@@ -2,6 +2,7 @@
 
 mod cancellation;
 mod lanes;
+mod long_work;
 mod one_server;
 mod retries;
 mod secure;
@@ -105,6 +106,9 @@ impl Handler for Memory {
                 request.source.unwrap(),
                 request.node
             ));
+            if request.uri == "/computes" {
+                long_work::compute_until_changed(&self);
+            }
             if request.uri == "/waits" {
                 let guard = DropRecorder(self.clone(), "cancelled");
                 std::future::pending::<()>().await;
@@ -128,6 +132,10 @@ impl Handler for Memory {
             }
             Ok((HttpResponse { status: 202, headers, ..HttpResponse::default() }, body))
         })
+    }
+
+    fn is_quick(&self, request: &HttpRequest) -> bool {
+        request.uri == "/x"
     }
 
     fn dns(self: Arc<Self>, request: DnsRequest) -> Pending<Result<DnsResponse, Failure>> {

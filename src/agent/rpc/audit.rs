@@ -173,6 +173,10 @@ impl Handler for AuditedHandler {
         Box::pin(async move { self.inner.http.answer_from(self.peer, request, body).await })
     }
 
+    fn is_quick(&self, request: &HttpRequest) -> bool {
+        self.inner.is_quick(request)
+    }
+
     fn coordinate(self: Arc<Self>, coordinate: NodeCoordinate, token: Secret) -> Response<()> {
         // Each agent sends its own coordinate several times a minute.
         let is_write = self.inner.audit.is_on() && !self.is_peer(&coordinate.node);

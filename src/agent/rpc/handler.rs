@@ -71,6 +71,10 @@ impl rpc::Handler for RpcHandler {
         Box::pin(async move { self.http.answer(request, body).await })
     }
 
+    fn is_quick(&self, request: &HttpRequest) -> bool {
+        ForwardHandler::is_quick(request)
+    }
+
     fn dns(self: Arc<Self>, request: DnsRequest) -> Pending<Result<DnsResponse, Failure>> {
         let DnsRequest { packet, tcp, from, settings, datacenter, prepared_query, target, token } = request;
         let token = Some(token);

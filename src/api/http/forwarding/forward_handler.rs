@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use super::forward::{self, into_parts};
 use crate::http::{
     counters::Counters,
-    request::Api,
+    request::{Api, Query},
     routing::{Origin, RateLimiter, Router},
     transport::RequestBody,
 };
@@ -20,6 +20,13 @@ pub struct ForwardHandler(Arc<Router>);
 impl ForwardHandler {
     pub fn new(api: Arc<Api>, counters: Arc<Counters>, rate_limiter: Arc<RateLimiter>) -> ForwardHandler {
         ForwardHandler(Arc::new(Router::new(api, counters, rate_limiter)))
+    }
+
+    /// Returns whether a request is little work: it is about one key, and is not woken together with many others.
+    pub fn is_quick(request: &HttpRequest) -> bool {
+        let (path, query) = request.uri.split_once('?').unwrap_or((&request.uri, ""));
+        let is_plain = |query: Query| !["keys", "recurse", "index"].into_iter().any(|name| query.has(name));
+        path.starts_with("/v1/kv/") && Query::parse(query).is_some_and(is_plain)
     }
 
     /// Answers a request that another agent forwarded. Dropping the future cancels the request.
@@ -47,5 +54,25 @@ impl ForwardHandler {
             let (head, body) = into_parts(self.0.answer(request, Origin::Agent(forwarded, peer)).await);
             Ok((HttpResponse { leader: self.0.api().cluster.leader(), ..head }, body))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_requests_about_one_key_are_quick() {
+        for (uri, expected) in [
+            ("/v1/kv/a", true),
+            ("/v1/kv/keys?cas=3&dc=dc1", true),
+            ("/v1/kv/a?recurse", false),
+            ("/v1/kv/a?stale&%6beys=1", false),
+            ("/v1/kv/a?index=7", false),
+            ("/v1/health/service/web", false),
+        ] {
+            let request = HttpRequest { uri: uri.into(), ..HttpRequest::default() };
+            assert_eq!(ForwardHandler::is_quick(&request), expected, "{uri}");
+        }
     }
 }
