@@ -13,13 +13,14 @@ use uuid::Uuid;
 
 use super::{
     clock::now,
+    mass_start,
     server_choice::{Affiliation, ServerChoice, announced_id, is_foreign},
     server_member::server_members,
     state::Cluster,
 };
 use lictor_catalog::{Subscribe, Text};
 use lictor_gossip::{Member, Members, Status};
-use lictor_io::{atomic_file, task::spawn_blocking};
+use lictor_io::{atomic_file, clock::since_1970, task::spawn_blocking};
 use lictor_rpc::{Address, ServerIdentity};
 
 /// The datacenter to which this agent belongs.
@@ -65,7 +66,9 @@ pub async fn follow_servers(cluster: Arc<Cluster>) {
     let (mut members, own) = (cluster.members.clone(), &cluster.own_datacenter);
     let (mut choice, mut saved) = (ServerChoice::new(own.stored, now()), own.stored);
     loop {
-        let member_count = members.borrow_and_update().len();
+        let all = members.borrow_and_update().clone();
+        let generations = all.values().map(|member| member.generation);
+        cluster.rpc.expect_slow_servers(mass_start::time_left(generations, since_1970()));
         let known = cluster.server_view.get();
         let mut next_update = None;
         if let Some(server) = cluster.server() {
@@ -87,7 +90,7 @@ pub async fn follow_servers(cluster: Arc<Cluster>) {
         own.id.send_if_modified(|known| std::mem::replace(known, id) != id);
         expect_datacenter(&cluster, id, &known);
         let servers = cluster.other_servers(&known);
-        if cluster.rpc.update(&servers, member_count) {
+        if cluster.rpc.update(&servers, all.len()) {
             tracing::info!(servers = servers.len(), "found a server");
             cluster.servers_changed();
         }

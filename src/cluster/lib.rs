@@ -29,6 +29,7 @@ pub mod join;
 mod known_servers;
 mod leader;
 pub mod local;
+mod mass_start;
 mod mesh;
 mod mesh_settings;
 mod open;

@@ -2,6 +2,7 @@
 //! tried at once. A write that a server may have received is never sent again.
 
 mod http;
+mod replica;
 
 use std::{
     collections::HashMap,
@@ -37,8 +38,6 @@ use super::{
     },
     probe::{ProbeRequest, ProbeResponse},
     problem::ProblemReport,
-    replica::ReplicaRequest,
-    replica_connection::ReplicaStream,
     rows::{NodeResponse, Rows},
     sender::Sender,
     servers::{Address, Servers},
@@ -94,6 +93,8 @@ struct Shared {
     /// See [`Client::expect_datacenter`].
     expected_datacenter: ArcSwapOption<uuid::Uuid>,
     servers: Mutex<Servers>,
+    /// See [`Client::expect_slow_servers`].
+    slow_until: Mutex<Option<Instant>>,
     connections: Mutex<HashMap<SocketAddr, Arc<ServerConnection>>>,
     tasks: Tasks,
     counters: Arc<Counters>,
@@ -115,12 +116,10 @@ const LAST_CHECK_FACTOR: f64 = 2.4;
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Time limit for opening a connection while there are servers that were not tried yet.
 const EARLY_DIAL_WAIT: Duration = Duration::from_secs(1);
+/// Time for which a server may be silent while many agents start, before a call goes to the next one.
+const MASS_START_WAIT: Duration = Duration::from_secs(4);
 /// Time limit for [`Client::describe`] and [`Client::follow`], and for each server in [`Client::replica`].
 const PEER_WAIT: Duration = Duration::from_secs(5);
-/// Maximum number of times that [`Client::prepare_replicas`] asks each server.
-const PREPARE_ATTEMPTS: usize = 60;
-/// Pause between the attempts of [`Client::prepare_replicas`].
-const PREPARE_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of checks and services of one node.
 const ROWS_MAX: usize = 1_000_000;
 
@@ -139,6 +138,7 @@ impl Client {
             identity,
             expected_datacenter: ArcSwapOption::empty(),
             servers,
+            slow_until: Mutex::default(),
             connections,
             tasks,
             counters,
@@ -184,6 +184,11 @@ impl Client {
             removed.abandon_reads();
         }
         is_added
+    }
+
+    /// Lets calls wait longer for a silent server during the next `time`, because many agents start together.
+    pub fn expect_slow_servers(&self, time: Duration) {
+        *lock(&self.shared.slow_until) = Some(Instant::now() + time);
     }
 
     /// Returns how this client connects to servers.
@@ -288,77 +293,6 @@ impl Client {
         time_limit: Duration,
     ) -> BoxFuture<'a, Result<DnsResponse, CallError>> {
         Box::pin(async move { self.unary(dispatch::DNS, Kind::Read, time_limit, request).await })
-    }
-
-    /// Asks a server for a replica of its catalog, or for the changes since an index. Each server is tried once.
-    pub async fn replica(&self, request: ReplicaRequest) -> Result<ReplicaStream, CallError> {
-        self.replica_avoiding(request, &[]).await
-    }
-
-    /// Asks for a replica as [`Client::replica`] does. The servers in `avoided` are tried last, in this order.
-    pub fn replica_avoiding<'a>(
-        &'a self,
-        request: ReplicaRequest,
-        avoided: &'a [SocketAddr],
-    ) -> BoxFuture<'a, Result<ReplicaStream, CallError>> {
-        Box::pin(async move {
-            self.shared.counters.calls.add(1);
-            let (mut tried, mut last) = (avoided.to_vec(), CallError::NoServers);
-            let mut avoided =
-                avoided.iter().copied().filter(|server| self.shared.servers().contains(*server));
-            while let Some(server) = self.server_except(&tried).or_else(|| avoided.next()) {
-                let open = ReplicaStream::open(self.connector(), server, &request);
-                let opened = timeout(PEER_WAIT, open).await.unwrap_or(Err(CallError::TimedOut));
-                let expected = self.shared.expected_datacenter.load().as_deref().copied();
-                match opened {
-                    Ok(stream) if stream.datacenter_id().zip(expected).is_some_and(|(id, own)| id != own) => {
-                        last = CallError::Refused(format!("the server {server} has another datacenter ID"));
-                    }
-                    Ok(stream) => {
-                        self.shared.report(None);
-                        return Ok(stream);
-                    }
-                    // If a server has rejected the token, report that, even if other servers cannot be reached.
-                    Err(_) if matches!(last, CallError::Forbidden(_)) => {}
-                    Err(error) => last = error,
-                }
-                self.server_failed(server);
-                tried.push(server);
-            }
-            self.shared.counters.failed.add(1);
-            self.shared.report(Some(&last));
-            Err(last)
-        })
-    }
-
-    /// Asks all servers to create a replica of another datacenter, in the background. A server that refuses, because it
-    /// does not know the datacenter yet, is asked again.
-    pub fn prepare_replicas(&self, datacenter: &Text) {
-        let request = ReplicaRequest {
-            is_preparation: true,
-            datacenter: datacenter.clone(),
-            ..ReplicaRequest::default()
-        };
-        let (client, mut accepted) = (self.clone(), Vec::new());
-        self.shared.tasks.execute(async move {
-            for _ in 0..PREPARE_ATTEMPTS {
-                let mut asked = accepted.clone();
-                while let Some(server) = client.server_except(&asked) {
-                    let open = ReplicaStream::open(client.connector(), server, &request);
-                    match timeout(PEER_WAIT, open).await.unwrap_or(Err(CallError::TimedOut)) {
-                        Ok(_) => accepted.push(server),
-                        Err(error) => tracing::debug!(
-                            %server, %error, "a server cannot prepare the replica of another datacenter"
-                        ),
-                    }
-                    asked.push(server);
-                }
-                if accepted.len() == asked.len() {
-                    return;
-                }
-                sleep(PREPARE_PAUSE).await;
-            }
-        });
     }
 
     /// Moves a server that does not respond to the end of the list.
@@ -539,16 +473,13 @@ impl Client {
                 continue;
             };
             *current_server = Some(address);
-            // The remaining time is divided equally between this dial, the servers not yet tried and the request.
-            let servers = self.target.map_or(self.servers(), |_| 1);
-            let shares = servers.saturating_sub(tried.len()) + 1;
-            let wait = time_limit.saturating_sub(now - started) / shares as u32;
-            let wait = if shares > 2 { wait.min(EARLY_DIAL_WAIT) } else { wait };
-            let error = match connection.connected(self.connector(), wait, &self.shared.tasks).await {
+            let (dial_wait, check_wait) =
+                self.waits(time_limit.saturating_sub(now - started), tried.len(), now);
+            let error = match connection.connected(self.connector(), dial_wait, &self.shared.tasks).await {
                 Err(error) => error.into(),
                 Ok(sender) => {
                     let response = attempt(sender.clone().with_identity(self.identity()));
-                    match self.response(kind, address, &connection, sender, response).await {
+                    match self.response(kind, check_wait, &connection, sender, response).await {
                         Ok(result) => return Ok(result),
                         // The body of an upload can be sent only once.
                         Err(error @ CallError::Denied(_)) if kind == Kind::Upload => return Err(error),
@@ -573,13 +504,28 @@ impl Client {
         }
     }
 
-    /// Waits for a response. If it takes long, this checks whether the server responds at all, because its process may
+    /// Returns the time limits for the dial and for the checks of an attempt. Its call has the time `left`.
+    pub(crate) fn waits(&self, left: Duration, servers_tried: usize, now: Instant) -> (Duration, Duration) {
+        // The remaining time is divided equally between this dial, the servers not yet tried and the request.
+        let servers = self.target.map_or(self.servers(), |_| 1);
+        let shares = servers.saturating_sub(servers_tried) + 1;
+        let share = left / shares as u32;
+        let dial_wait = if shares > 2 { share.min(EARLY_DIAL_WAIT) } else { share };
+        let check_wait = self.shared.settings.check_wait;
+        // A call with little time, such as a DNS query, must still reach a second server.
+        if left > MASS_START_WAIT && Some(now) < *lock(&self.shared.slow_until) {
+            return (dial_wait.max(MASS_START_WAIT), check_wait.max(MASS_START_WAIT / 2));
+        }
+        (dial_wait, check_wait)
+    }
+
+    /// Waits for a response. If it takes longer than `usual`, this checks whether the server responds at all, because its process may
     /// be frozen, or its host unreachable. If the check fails, later calls go to another server. A read then fails at
     /// once, so that it can be repeated there. A write fails after a second failed check.
     async fn response<T>(
         &self,
         kind: Kind,
-        address: SocketAddr,
+        usual: Duration,
         connection: &ServerConnection,
         sender: Sender,
         mut response: Pending<Result<T, Status>>,
@@ -588,7 +534,6 @@ impl Client {
             return Ok(response.await?);
         }
         let mut failed_checks = connection.failed_checks();
-        let usual = self.shared.settings.check_wait;
         let (mut pause, mut check_wait) = (usual, usual);
         loop {
             tokio::select! {
@@ -607,7 +552,7 @@ impl Client {
                 (pause, check_wait) = ((pause * 2).max(usual), usual);
                 continue;
             }
-            self.shared.servers().failed(address);
+            self.shared.servers().failed(sender.server);
             if kind == Kind::Read || check_wait > usual {
                 return Err(no_response());
             }

@@ -239,3 +239,29 @@ async fn writes_are_not_retried_after_a_broken_connection() {
     task.abort();
     running.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn calls_with_enough_time_wait_longer_while_many_agents_start() {
+    let servers =
+        [1, 2, 3].map(|port| Address { name: port.to_string().into(), address: (HERE, port).into() });
+    let client = client(&[]);
+    client.update(&servers, 3);
+    client.expect_slow_servers(Duration::from_secs(30));
+    // Seconds since then, and those that the call has left; the limits for the dial and for a check in milliseconds.
+    for (age, left, expected) in [(29, 60, (4000, 2000)), (0, 3, (750, 250)), (30, 60, (1000, 250))] {
+        let now = tokio::time::Instant::now() + Duration::from_secs(age);
+        let (dial, check) = client.waits(Duration::from_secs(left), 0, now);
+        assert_eq!((dial.as_millis(), check.as_millis()), expected, "{left} s left after {age} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_check_does_not_wait_for_a_long_one() {
+    let connection = crate::connection::ServerConnection::new((HERE, 1).into());
+    let check = |secs| connection.responds(Duration::from_secs(secs), std::future::pending::<()>());
+    tokio::select! {
+        biased;
+        _ = check(5) => panic!("the long check has ended first"),
+        responds = check(1) => assert!(!responds),
+    }
+}

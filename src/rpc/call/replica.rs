@@ -1,0 +1,89 @@
+//! The calls that ask for a replica of the catalog. Each has a connection of its own.
+
+use std::{net::SocketAddr, time::Duration};
+
+use futures_util::future::BoxFuture;
+use hyper::rt::Executor;
+use tokio::time::{sleep, timeout};
+
+use super::{Client, PEER_WAIT};
+use crate::{call_error::CallError, replica::ReplicaRequest, replica_connection::ReplicaStream};
+use lictor_catalog::Text;
+
+/// Maximum number of times that [`Client::prepare_replicas`] asks each server.
+const PREPARE_ATTEMPTS: usize = 60;
+/// Pause between the attempts of [`Client::prepare_replicas`].
+const PREPARE_PAUSE: Duration = Duration::from_secs(1);
+
+impl Client {
+    /// Asks a server for a replica of its catalog, or for the changes since an index. Each server is tried once.
+    pub async fn replica(&self, request: ReplicaRequest) -> Result<ReplicaStream, CallError> {
+        self.replica_avoiding(request, &[]).await
+    }
+
+    /// Asks for a replica as [`Client::replica`] does. The servers in `avoided` are tried last, in this order.
+    pub fn replica_avoiding<'a>(
+        &'a self,
+        request: ReplicaRequest,
+        avoided: &'a [SocketAddr],
+    ) -> BoxFuture<'a, Result<ReplicaStream, CallError>> {
+        Box::pin(async move {
+            self.shared.counters.calls.add(1);
+            let (mut tried, mut last) = (avoided.to_vec(), CallError::NoServers);
+            let mut avoided =
+                avoided.iter().copied().filter(|server| self.shared.servers().contains(*server));
+            while let Some(server) = self.server_except(&tried).or_else(|| avoided.next()) {
+                let open = ReplicaStream::open(self.connector(), server, &request);
+                let opened = timeout(PEER_WAIT, open).await.unwrap_or(Err(CallError::TimedOut));
+                let expected = self.shared.expected_datacenter.load().as_deref().copied();
+                match opened {
+                    Ok(stream) if stream.datacenter_id().zip(expected).is_some_and(|(id, own)| id != own) => {
+                        last = CallError::Refused(format!("the server {server} has another datacenter ID"));
+                    }
+                    Ok(stream) => {
+                        self.shared.report(None);
+                        return Ok(stream);
+                    }
+                    // If a server has rejected the token, report that, even if other servers cannot be reached.
+                    Err(_) if matches!(last, CallError::Forbidden(_)) => {}
+                    Err(error) => last = error,
+                }
+                self.server_failed(server);
+                tried.push(server);
+            }
+            self.shared.counters.failed.add(1);
+            self.shared.report(Some(&last));
+            Err(last)
+        })
+    }
+
+    /// Asks all servers to create a replica of another datacenter, in the background. A server that refuses, because it
+    /// does not know the datacenter yet, is asked again.
+    pub fn prepare_replicas(&self, datacenter: &Text) {
+        let request = ReplicaRequest {
+            is_preparation: true,
+            datacenter: datacenter.clone(),
+            ..ReplicaRequest::default()
+        };
+        let (client, mut accepted) = (self.clone(), Vec::new());
+        self.shared.tasks.execute(async move {
+            for _ in 0..PREPARE_ATTEMPTS {
+                let mut asked = accepted.clone();
+                while let Some(server) = client.server_except(&asked) {
+                    let open = ReplicaStream::open(client.connector(), server, &request);
+                    match timeout(PEER_WAIT, open).await.unwrap_or(Err(CallError::TimedOut)) {
+                        Ok(_) => accepted.push(server),
+                        Err(error) => tracing::debug!(
+                            %server, %error, "a server cannot prepare the replica of another datacenter"
+                        ),
+                    }
+                    asked.push(server);
+                }
+                if accepted.len() == asked.len() {
+                    return;
+                }
+                sleep(PREPARE_PAUSE).await;
+            }
+        });
+    }
+}
