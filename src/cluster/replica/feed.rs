@@ -62,8 +62,9 @@ struct Shared {
     newest: [watch::Sender<Option<Arc<Batch>>>; pace::GROUPS],
     /// The last complete copy. New followers receive it together with the changes since.
     complete: Mutex<Option<Arc<Batch>>>,
-    /// The last changes for a follower that was away. Others that return at the same time share them.
-    missed: Mutex<Option<Arc<Batch>>>,
+    /// The last changes for followers that were away, by their number of older changes. Others that have missed about as
+    /// much share them.
+    missed: Mutex<BTreeMap<u64, Arc<Batch>>>,
     coordinates: CoordinateFeed,
     stop: CancellationToken,
 }
@@ -137,9 +138,9 @@ struct Batch {
 
 /// Minimum interval between batches that change no DNS response, for example only the output of a check.
 const INDEX_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of older changes that are added to the batch for a reconnected follower, so that others can use the same
-/// batch.
-const SHARED_CHANGES: u64 = 1000;
+/// The batch for a reconnected follower also has older changes, so that others can use it. They are about as many as it
+/// has missed, up to this number.
+const SHARED_CHANGES: u64 = 1024;
 /// Interval at which followers compare their replicas with the catalog. They also do that when they connect.
 const DIGEST_INTERVAL: Duration = Duration::from_secs(60);
 /// Time after which the confirmation in an encoded batch is checked again before the batch is sent.
@@ -397,15 +398,21 @@ impl Feed {
         if self.rows_since(&catalog, known).is_some_and(|rows| rows.is_empty()) {
             return self.batch(catalog, known, needs_digest).await;
         }
+        let older = catalog.index().saturating_sub(known).min(SHARED_CHANGES).next_power_of_two();
         let mut missed = self.0.missed.lock().await;
         let fits =
             |batch: &&Arc<Batch>| batch.continues(known) && (batch.ensures_equality() || !needs_digest);
-        if let Some(batch) = missed.as_ref().filter(fits) {
+        if let Some(batch) = missed.get(&older).filter(fits) {
             return Ok(batch.clone());
         }
-        let earlier = known.saturating_sub(SHARED_CHANGES);
+        let earlier = known.saturating_sub(older);
         let from = if self.rows_since(&catalog, earlier).is_some() { earlier } else { known };
-        Ok(missed.insert(self.batch(catalog, from, needs_digest).await?).clone())
+        let batch = self.batch(catalog, from, needs_digest).await?;
+        // Complete copies have a cache of their own.
+        if !batch.is_complete {
+            missed.insert(older, batch.clone());
+        }
+        Ok(batch)
     }
 
     /// Returns a complete copy. It consists of an earlier one and the changes since, as long as these are few.

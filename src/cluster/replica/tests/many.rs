@@ -81,3 +81,27 @@ async fn restored_catalog_is_encoded_once_and_sent_to_thousands_of_followers_wit
     assert!((7..10).contains(&longest.as_secs()), "{longest:?}");
     server.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn reconnected_followers_share_batches_about_as_large_as_what_they_have_missed() {
+    let server = Server::start().await;
+    for number in 0..400 {
+        let mut command = register(0, "passing");
+        let lictor_catalog::Command::Register(register) = &mut command else { unreachable!() };
+        (register.node.name, register.service) = (format!("node-{number}").into(), None);
+        register.checks.clear();
+        server.raft.propose(command).await.unwrap().unwrap();
+    }
+    let catalog = server.raft.catalog();
+    let mut batches = BTreeMap::new();
+    for missed in (1..=128).rev() {
+        let known = catalog.datacenter_id().map(|id| (id, catalog.index() - missed));
+        let mut stream = server.feed.serve(&ReplicaRequest { known, ..ReplicaRequest::default() }).unwrap();
+        let packed = stream.next().await.unwrap().rows;
+        let rows = lictor_rpc::unpack_rows(&packed).unwrap().0.len() as u64;
+        assert!((missed..=4 * missed).contains(&rows), "{rows} rows for {missed} changes");
+        batches.insert(packed.as_ptr(), packed);
+    }
+    assert_eq!(batches.len(), 8);
+    server.stop().await;
+}
