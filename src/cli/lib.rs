@@ -82,6 +82,13 @@ fn without_invitations(text: &str) -> String {
 }
 
 fn run(arguments: &[String]) -> Outcome {
+    // An agent would keep the definitions of all other commands in memory. Help and errors need them.
+    if let [command, flags @ ..] = arguments
+        && command == "agent"
+        && let Ok(flags) = config::parse_flags(flags)
+    {
+        return agent::run(flags);
+    }
     let command_line = command_line();
     match arguments.first().map(String::as_str) {
         Some("-v" | "-version" | "--version") => {
