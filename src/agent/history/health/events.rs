@@ -1,6 +1,9 @@
 //! Lists the changes in a history as events. It blocks on the disk.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+
 use super::{
+    checks::{first_time, key_of},
     files::Reader,
     index::Kind,
     selection::{LINES_MAX, Selection, Snapshot},
@@ -8,8 +11,8 @@ use super::{
 use lictor_api::http::{EventList, HistoryEvent, HistoryQuery, Position, Time};
 use lictor_catalog::{HealthChange, Level};
 
-/// Number of the file in a position among the changes that are not written yet. Its offset counts the listed ones.
-const NOT_WRITTEN: u64 = u64::MAX;
+/// The changes that are not written yet count as a file whose number is at least this. An offset in it counts changes.
+const UNWRITTEN_FILE_MIN: u64 = 1 << 63;
 
 /// Returns the newest `limit` events of a query that are before a position.
 pub fn list(
@@ -23,15 +26,20 @@ pub fn list(
     let is_wanted = |change: &HealthChange| is_listed(change) && selection.has(change, query);
 
     // The changes of flapping checks that are not written yet come first. They can fill several pages.
+    let held =
+        Vec::from_iter(history.checks.held().filter(|held| period.contains(&held.time) && is_wanted(held)));
+    let unwritten_file = number_as_file(&held);
     let listed = match before {
         None => 0,
-        Some((NOT_WRITTEN, listed)) => listed as usize,
-        Some(_) => usize::MAX,
+        Some((file, listed)) if file == unwritten_file => listed as usize,
+        Some((UNWRITTEN_FILE_MIN.., _)) => {
+            return Err("the flapping checks have changed since the last page; begin without a cursor, and with a higher limit".into());
+        }
+        Some(_) => held.len(),
     };
-    let held = history.checks.held().filter(|held| period.contains(&held.time) && is_wanted(held));
-    let mut held = held.skip(listed);
+    let mut held = held.into_iter().skip(listed);
     let mut changes = Vec::from_iter(held.by_ref().take(limit).cloned());
-    let next_held = held.next().map(|_| (NOT_WRITTEN, (listed + limit) as u32));
+    let next_held = held.next().map(|_| (unwritten_file, (listed + limit) as u32));
 
     // Read from the newest change to the oldest.
     let (mut lines_read, mut position) = (0, None);
@@ -71,6 +79,13 @@ pub fn list(
         next: String::new(),
         position: next_held.or(position),
     })
+}
+
+/// Returns the number of the file for these unwritten changes. It changes when one of them is written or another is added.
+fn number_as_file(held: &[&HealthChange]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    held.iter().for_each(|change| (key_of(change), first_time(change)).hash(&mut hasher));
+    UNWRITTEN_FILE_MIN | hasher.finish()
 }
 
 /// Returns false for a check that comes with its instance, or goes with its instance or node. Their event covers it.

@@ -176,6 +176,16 @@ fn pages_have_the_changes_of_all_flapping_checks() {
     for limit in 1..=4 {
         assert_eq!(read_all(limit), read_all(5000), "pages of {limit}");
     }
+
+    // Further flaps keep a cursor valid. Once the changes are written, the next page would repeat the first one.
+    let cursor = events::list(&history, &query, (1, None), Time(server.time)).unwrap().position;
+    server.set("api", "critical");
+    let mut later = server.writer.snapshot(server.time);
+    let page = events::list(&later, &query, (1, cursor), Time(server.time)).unwrap();
+    assert_eq!(&*page.events[0].service, "db");
+    later.checks.release_all();
+    let error = events::list(&later, &query, (1, cursor), Time(server.time)).err().unwrap();
+    assert!(error.contains("begin without a cursor"), "{error}");
 }
 
 #[test]
