@@ -29,6 +29,15 @@ const REPLICA_VOTES: &str = "read_replica_votes";
 const TOKEN_MISSING: &str = "token_missing";
 /// Kind of the entry for agents with different versions. The command adds it, and no agent reports it.
 pub const MIXED_VERSIONS: &str = "mixed_versions";
+/// Kinds of the notes that agents report.
+const REPORTED_NOTES: [&str; 6] = [
+    lictor_cluster::CHECK_NOT_RUN,
+    lictor_api::http::CONTAINER_NOTE,
+    REPLICA_VOTES,
+    NEAR_LIMIT,
+    IGNORED,
+    TOKEN_MISSING,
+];
 /// Timeout of each request. An agent waits some seconds for a leader.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -36,18 +45,7 @@ impl Problem {
     /// Returns whether this is a fault, and not a note: about missing information, a choice of the operator, a limit,
     /// an upgrade, or a client.
     pub fn is_fault(&self) -> bool {
-        let notes = [
-            UNKNOWN,
-            UNSUPPORTED,
-            IGNORED,
-            NEAR_LIMIT,
-            REPLICA_VOTES,
-            MIXED_VERSIONS,
-            TOKEN_MISSING,
-            lictor_api::http::CONTAINER_NOTE,
-            lictor_cluster::CHECK_NOT_RUN,
-        ];
-        !notes.contains(&&*self.kind)
+        ![UNKNOWN, UNSUPPORTED, MIXED_VERSIONS].iter().chain(&REPORTED_NOTES).any(|note| self.kind == *note)
     }
 
     /// Returns whether this is what the leader `node` reports about the other servers, or about their number.
@@ -84,4 +82,15 @@ async fn read_list(client: &Client, request: Request, owner: &str) -> Vec<Proble
     };
     let text = format!("the state of {owner} is not known: {reason}");
     vec![Problem { kind: kind.into(), node: String::new(), text }]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn web_page_has_the_same_kinds_of_notes() {
+        let expected = format!("const NOTES = {REPORTED_NOTES:?};");
+        assert!(include_str!("../../api/http/page/problems.js").contains(&expected), "expected {expected}");
+    }
 }
