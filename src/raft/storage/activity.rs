@@ -43,8 +43,11 @@ impl Activity {
             let now = Instant::now();
             state.jobs -= count;
             state.since = (state.jobs > 0).then_some(now);
-            state.last = Some((now - since, now));
-            true
+            // A write without jobs began before `since`, so it would make the disk look faster than it is.
+            if count > 0 {
+                state.last = Some((now - since, now));
+            }
+            count > 0
         });
     }
 
@@ -74,5 +77,25 @@ impl Activity {
         }
         let (took, ended) = state.borrow().last?;
         (is_writing || (took >= SLOW_WRITE && ended.elapsed() < SLOW_WRITE_VALIDITY)).then_some(took)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn rest_of_a_write_without_jobs_does_not_count_as_a_fast_write() {
+        let activity = Activity::default();
+        activity.job_added();
+        let disk = async {
+            for (millis, jobs) in [(100, 0), (3000, 1)] {
+                advance(Duration::from_millis(millis)).await;
+                activity.jobs_ended(jobs);
+            }
+        };
+        assert_eq!(tokio::join!(activity.observe(), disk).0, Some(Duration::from_secs(3)));
     }
 }
