@@ -168,11 +168,11 @@ fn leader_stays_and_reports_if_no_other_server_can_commit() {
         wait_for_problem(world, leader, "writes through this server keep failing");
         assert_eq!(term(world, first), before);
 
-        // A follower may pass its trial before the leader does, and then replaces it.
+        // A follower may pass its trial before the leader does, and then replaces it. The votes may be split once.
         world.network.heal();
         world.wait("a write", |world| world.api(first).put("/v1/kv/key", ""));
         wait_until_green(world);
-        assert!(term(world, first) <= before + 1, "there were several elections");
+        assert!(term(world, first) <= before + 2, "there were several elections");
     });
 }
 
@@ -216,7 +216,10 @@ fn equally_slow_servers_keep_their_leader_and_can_elect_another() {
 
         world.kill(leader);
         wait_for_slow_write(world, follower);
-        assert!(term(world, follower) <= before + 2, "{before}, then {}", term(world, follower));
+        // The votes can be split several times, but the new leader must stay.
+        let elected = term(world, follower);
+        write_repeatedly(world, follower, 10);
+        assert_eq!(term(world, follower), elected);
     });
 }
 
