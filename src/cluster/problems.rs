@@ -369,6 +369,10 @@ fn of_server(node: &Text, fault: Fault) -> Problem {
             "this server does not respond to the leader; start it, or remove it with `lictor operator raft remove-peer`",
         ),
         Fault::NotInGossip => (SERVER, "this server responds to the leader, but not to gossip"),
+        Fault::Joining => (
+            SERVER,
+            "this server is joining, and has no catalog and no vote yet; if this lasts, read its log",
+        ),
         Fault::NoContact => (SERVER, "the heartbeats of the leader reach this server late or not at all"),
     };
     Problem::new(kind, node, text)

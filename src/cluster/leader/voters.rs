@@ -128,6 +128,8 @@ pub enum Fault {
     NoContact,
     /// Its log lacks too many entries.
     Lags,
+    /// It has no vote, and has not received anything yet.
+    Joining,
 }
 
 impl Health {
@@ -223,7 +225,7 @@ impl Voters {
                 health.fault = input.is_disk_full.then_some(Fault::DiskFull);
                 (health.last_contact, health.last_log) = (Some(Duration::ZERO), input.last_log);
             } else if let Some((node_id, answer)) = self.answer(server) {
-                health.fault = fault(input, node_id, answer);
+                health.fault = fault(input, server, node_id, answer);
                 (health.last_contact, health.last_log) =
                     (answer.description.last_contact, answer.description.last_log);
                 health.has_expired_certificate = answer.description.has_expired_certificate;
@@ -414,7 +416,7 @@ fn current(input: &Input, id: u64, node_id: Uuid, votes: bool, version: u32) -> 
 }
 
 /// Returns why a server that has answered is not healthy.
-fn fault(input: &Input, node_id: Uuid, answer: &Answer) -> Option<Fault> {
+fn fault(input: &Input, server: &Server, node_id: Uuid, answer: &Answer) -> Option<Fault> {
     let Description { last_contact, last_log, is_disk_full, .. } = answer.description;
     // The threshold counts from the time at which the next heartbeat is due.
     let threshold = input.heartbeat + duration(input.autopilot.last_contact_threshold_nanos);
@@ -422,6 +424,7 @@ fn fault(input: &Input, node_id: Uuid, answer: &Answer) -> Option<Fault> {
     let faults = [
         (is_disk_full, Fault::DiskFull),
         (input.members.get(&node_id).is_none_or(|member| !member.status.is_present()), Fault::NotInGossip),
+        (!server.votes && last_log == (0, 0), Fault::Joining),
         (last_contact.is_none_or(|last_contact| last_contact > threshold), Fault::NoContact),
         (lags, Fault::Lags),
     ];

@@ -151,6 +151,7 @@ fn joining_server_votes_once_it_was_healthy_for_some_time() {
     scene.start(4);
     scene.change(4, |new| (new.datacenter_id, new.last_log) = (None, (0, 0)));
     assert_eq!(scene.run(30), "0s add 4", "its log is empty");
+    assert_eq!(scene.voters.health()[&4].fault, Some(Fault::Joining));
     scene.start(4);
     assert_eq!(scene.run(8), "");
     scene.change(4, |new| new.last_contact = Some(Duration::from_secs(1)));
