@@ -18,6 +18,7 @@ use lictor_admission::InvitationLine;
 
 scenarios![
     first_start_of_each_role_logs_no_warning,
+    invitation_names_a_server_that_does_not_vote_yet,
     wrong_invitations_are_refused_and_leave_nothing,
     audit_log_names_invitations_without_their_secrets,
     host_registers_only_its_own_services,
@@ -45,6 +46,14 @@ fn first_start_of_each_role_logs_no_warning() {
         site.wait_for_name("web.service.consul.", &[&oak, &elm, &ash]);
         site.assert_no_warning();
     }
+}
+
+fn invitation_names_a_server_that_does_not_vote_yet() {
+    let oak = Site::joined("oak", &[]);
+    let elm = Site::joined("elm", &[&oak.invite(&["-server"])]);
+    let line: InvitationLine = oak.invite(&[]).parse().unwrap();
+    assert_eq!(oak.voters(), 1);
+    assert_eq!(line.servers, [(oak.address, 8300).into(), (elm.address, 8300).into()]);
 }
 
 fn wrong_invitations_are_refused_and_leave_nothing() {

@@ -49,7 +49,7 @@ pub async fn create(call: Call) -> Outcome {
     let tls = tls.ok_or(InviteError::NoTls)?;
     let datacenter = &invitation.datacenter;
     let (servers, server_name) = match contacts {
-        Contacts::Primary => (call.api.cluster.require_server()?.raft().peers(), tls.server_name()),
+        Contacts::Primary => (own_servers(&call)?, tls.server_name()),
         Contacts::PrimaryByWan => (wan_addresses(&call), tls.server_name()),
         Contacts::Secondary => {
             (servers_of(&call, datacenter).await?, tls.of_datacenter(datacenter).server_name())
@@ -170,6 +170,13 @@ async fn servers_of(call: &Call, name: &str) -> Result<Vec<SocketAddr>, HttpErro
         .await
         .map_err(|error| HttpError::failed(format!("{name}: {error}")))?;
     serde_json::from_slice(&response.body).map_err(|error| HttpError::failed(error.to_string()))
+}
+
+/// Returns the servers of this datacenter, the voters first. Those that have just joined do not vote yet.
+fn own_servers(call: &Call) -> Result<Vec<SocketAddr>, HttpError> {
+    let mut servers = call.api.cluster.require_server()?.raft().servers();
+    servers.sort_by_key(|server| !server.votes);
+    Ok(servers.into_iter().map(|server| server.peer.address).collect())
 }
 
 /// Returns the addresses at which other datacenters reach the servers of this one.
