@@ -24,6 +24,7 @@ pub mod decide;
 mod ephemeral;
 mod first;
 mod line;
+mod missing_datacenters;
 mod removed_servers;
 pub mod secrets;
 mod seed;

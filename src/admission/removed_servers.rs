@@ -15,8 +15,11 @@ use futures_util::{StreamExt, stream};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-use crate::{context::Context, decide::remove::removed_servers};
-use lictor_catalog::{Subscribe, Table, Text, Watcher};
+use crate::{
+    context::Context,
+    decide::remove::{removed_server_names, removed_servers},
+};
+use lictor_catalog::{Subscribe, Table, Text, Watcher, fold_key};
 use lictor_cluster::ServerView;
 use lictor_gossip::{Members, Status};
 use lictor_io::{
@@ -38,6 +41,8 @@ const TAG: &str = "lictor_removed";
 const FILE: &str = "removed-servers.json";
 /// Least time between two comparisons on a server. Each reads all removed hosts.
 const ANNOUNCE_PAUSE: Duration = Duration::from_millis(200);
+/// Interval at which the leader looks for removed servers among the failed members.
+const FAILED_INTERVAL: Duration = Duration::from_secs(10);
 const SERVER_WAIT: Duration = Duration::from_secs(4);
 /// Maximum number of requests at the same time.
 const REQUESTS_MAX: usize = 8;
@@ -61,6 +66,26 @@ pub async fn announce(context: Arc<Context>, raft: Raft) {
             watcher.changed().await;
         }
         sleep(ANNOUNCE_PAUSE).await;
+    }
+}
+
+/// Marks removed servers as left while this server leads. A host that was cut off during their removal brings them back as
+/// failed members. Never returns.
+pub async fn mark_as_left(context: Arc<Context>, raft: Raft) {
+    let view = ServerView::new(context.pool.members());
+    loop {
+        sleep(FAILED_INTERVAL).await;
+        let servers = view.get();
+        if !raft.is_leader() || servers.values().all(|server| server.status != Status::Failed) {
+            continue;
+        }
+        for (datacenter, node) in removed_server_names(&raft.catalog()) {
+            let is_failed =
+                servers.get(&fold_key(&node)).is_some_and(|server| server.status == Status::Failed);
+            if is_failed && datacenter == *context.datacenter() {
+                let _may_be_gone = context.pool.force_leave(&node, false).await;
+            }
+        }
     }
 }
 

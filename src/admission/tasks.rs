@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     certificate::{AutoEncrypt, Https, Invited, follow_hosts, follow_roots, keep_valid},
     context::Context,
-    ephemeral, first, removed_servers,
+    ephemeral, first, missing_datacenters, removed_servers,
     secrets::{self, Joins},
     seed::Seed,
 };
@@ -57,6 +57,8 @@ pub fn start(
     spawn_until(tasks, stop, follow_hosts(server.raft().clone(), context.tls.clone()));
     if settings.is_invited {
         spawn_until(tasks, stop, first::run(context.clone(), server.clone(), seed, storing));
+        spawn_until(tasks, stop, removed_servers::mark_as_left(context.clone(), server.raft().clone()));
+        spawn_until(tasks, stop, missing_datacenters::report(context.clone(), server.raft().clone()));
         spawn_until(tasks, stop, ephemeral::remove_when_gone(context.clone(), server.clone()));
     }
     if let Some(keeper) = &context.keeper {

@@ -53,7 +53,13 @@ pub(super) struct Fetcher {
     pub context: Arc<Context>,
     pub keeper: Arc<Keeper>,
     pub joins: Joins,
+    /// When an operator has last named a server of the primary datacenter.
+    pub primary_named_at: Option<Instant>,
 }
+
+/// Time after `lictor join -wan` in which a server of another datacenter asks only those of the primary one. Until the operator
+/// has connected its neighbours, too, they would outvote a restored primary datacenter with the secrets of the lost one.
+const ONLY_PRIMARY_TIME: Duration = Duration::from_secs(3600);
 
 const SERVER_WAIT: Duration = Duration::from_secs(4);
 
@@ -122,6 +128,9 @@ impl Fetcher {
         own.remove(&(identity.advertise, identity.server_port).into());
         let mut all = Vec::from_iter(own.into_iter().map(|server| (server, Kind::Lan)));
         if self.is_secondary_server() {
+            if self.primary_named_at.is_some_and(|at| at.elapsed() < ONLY_PRIMARY_TIME) {
+                all.clear();
+            }
             let mut primary = self.keeper.stored().primary_servers.clone();
             primary.extend(self.current_servers().into_iter().map(|(server, _)| server));
             primary.extend(resolve(&self.joins.wan, identity.server_port).await);

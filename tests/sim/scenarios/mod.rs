@@ -25,6 +25,7 @@ mod invitations;
 mod invited_hosts;
 mod latest_queries;
 mod long_runs;
+mod lost_datacenters;
 mod members;
 mod membership;
 mod mesh_secondary;
@@ -75,6 +76,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     invited_hosts::SCENARIOS,
     latest_queries::SCENARIOS,
     long_runs::SCENARIOS,
+    lost_datacenters::SCENARIOS,
     members::SCENARIOS,
     near::SCENARIOS,
     membership::SCENARIOS,

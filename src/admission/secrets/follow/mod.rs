@@ -101,7 +101,8 @@ pub async fn follow(context: Arc<Context>, keeper: Arc<Keeper>, joins: Joins) {
     let (mut members, mut events) = (context.pool.members(), context.pool.events());
     let topics = vec![Table::AgentsAuthority.topic(), Table::AclTokens.topic()];
     let mut watcher = context.cluster.raft().map(|raft| Watcher::new(raft, topics));
-    let mut follower = Follower::new(Fetcher { context: context.clone(), keeper, joins });
+    let mut follower =
+        Follower::new(Fetcher { context: context.clone(), keeper, joins, primary_named_at: None });
     loop {
         follower.fetch_if_needed().await;
         follower.apply().await;
@@ -253,10 +254,15 @@ impl Follower {
     /// Asks a server that an operator has named. The other hosts get its address while they still understand this one.
     async fn follow_hint(&mut self, Hint { addresses, kind, reply }: Hint) {
         let further = self.candidates(&addresses, kind);
+        let named_before = self.fetcher.primary_named_at;
+        if kind == Kind::Wan {
+            self.fetcher.primary_named_at = Some(now().into());
+        }
         let result = self.fetcher.fetch(&self.request(false), true, &further).await;
         let Some(answer) =
             result.ok().filter(|answer| answer.from.is_some_and(|from| further.contains(&from)))
         else {
+            self.fetcher.primary_named_at = named_before;
             return;
         };
         if let Some((server, Kind::Lan)) = answer.from {

@@ -1,0 +1,33 @@
+//! Reports the invited datacenters that gossip does not know at all, as after a restore of the primary one.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::sleep;
+
+use crate::context::Context;
+use lictor_catalog::Subscribe;
+use lictor_io::supervisor::{Cause, Kind, Work};
+use lictor_raft::Raft;
+
+const FIND: Work = Work {
+    kind: Kind::DatacenterUnreachable,
+    failure: "no server of an invited datacenter has joined this one, so queries for its names fail",
+    advice: "run `lictor join -wan` there with the address of this server, or remove it with `lictor remove -datacenter NAME -all`",
+};
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Reports them while this server leads the primary datacenter. Never returns in that datacenter.
+pub async fn report(context: Arc<Context>, raft: Raft) {
+    let Some(wan) = context.wan_pool.as_ref().filter(|_| context.is_in_primary()) else { return };
+    let job = context.cluster.supervisor().job(&FIND);
+    loop {
+        sleep(INTERVAL).await;
+        let (catalog, members) = (raft.catalog(), wan.members().borrow().clone());
+        let missing = catalog.invited_datacenters().filter(|name| {
+            let is_known = *name == context.datacenter()
+                || members.values().any(|server| server.tag("dc") == Some(name));
+            raft.is_leader() && !is_known && catalog.has_invited_server(name)
+        });
+        job.set(missing.map(|name| (name.to_string(), Cause::new(format!("datacenter {name}")))).collect());
+    }
+}
