@@ -381,7 +381,7 @@ impl Client {
             own_agent: None,
             idle: RefCell::default(),
             omits_hidden_warning: Cell::new(false),
-            advice: "start one with `lictor agent -dev`, or set the address of another with -http-addr",
+            advice: "start one with `lictor agent -dev` or `sudo lictor init`, or set the address of another with -http-addr",
             standby: None,
             hint: Rc::default(),
         })

@@ -408,9 +408,9 @@ fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bo
         ));
         lines.push(format!("  {sudo}lictor remove NAME             # each lost server with another name"));
         lines.push(format!("  {sudo}lictor invite -server -uses 2"));
-        lines.push("Other datacenters need `lictor force-leave -wan` for the lost servers, and `lictor join -wan` with this address.".into());
+        lines.push("Other datacenters need `lictor force-leave -wan` for the lost servers, and `lictor join -wan` with this address on each of their servers.".into());
         lines.push(format!(
-            "\nA snapshot has no configuration, so new backups stay on this host. Set `upload` again in {}, also on each further server, and run `{sudo}lictor reload`.",
+            "\nA snapshot has no configuration, so new backups stay on this host. Set `upload` again in {}, also on each further server, and run `{sudo}lictor reload`. The same holds for `external_checks`.",
             setup.layout.file(CONFIG).display()
         ));
     }
