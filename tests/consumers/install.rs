@@ -119,6 +119,7 @@ fn installed_package_answers_queries() {
     let script = format!(
         "{overlays}install() {{ dpkg --force-unsafe-io --no-triggers -i \"$1\"; }}\n\
          install \"$1\"\ndpkg --no-triggers --purge lictor\n! [ -e /etc/lictor.d ]\ninstall \"$1\"\n\
+         ls /usr/share/lictor/alerts.yml /usr/share/lictor/dashboard.json >/dev/null\n\
          lictor validate /etc/lictor.d\nman -l /usr/share/man/man1/lictor-agent.1.gz >/dev/null || [ $? = 127 ]\n\
          sed -i \"s/127.0.0.1/$2/\" /etc/lictor.d/lictor.hcl\n\
          ! command -v systemd-analyze || systemd-analyze verify /usr/lib/systemd/system/lictor.*\n\
