@@ -8,6 +8,8 @@ tests:
     input_series:
       - {series: 'up{job="lictor", instance="a"}', values: 1x60}
       - {series: 'lictor_problems{job="lictor", kind="disk_full", instance="a"}', values: 0x60}
+      # A server has just begun to reboot.
+      - {series: 'lictor_problems{job="lictor", kind="server_unhealthy", instance="a"}', values: 0x58 1 1}
       - {series: 'lictor_problems{job="lictor", kind="security_ignored", instance="a"}', values: 1x60}
       - {series: 'lictor_problems{job="lictor", kind="replica_lags", instance="a"}', values: 0x60}
       - {series: 'lictor_problems{job="lictor", kind="certificate_expired", instance="a"}', values: 0x60}
@@ -35,7 +37,7 @@ tests:
       - {series: 'process_open_fds{job="lictor", instance="a"}', values: 100x60}
       - {series: 'process_max_fds{job="lictor", instance="a"}', values: 1024x60}
     promql_expr_test:
-      - {expr: ALERTS, eval_time: 30m, exp_samples: []}
+      - {expr: 'ALERTS unless ALERTS{alertstate="pending", kind="server_unhealthy"}', eval_time: 30m, exp_samples: []}
 
   - name: each alert fires
     interval: 30s

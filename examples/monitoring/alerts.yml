@@ -153,6 +153,7 @@ groups:
       # Every other kind, also of later versions. The last three are notes.
       - alert: LictorWorkFails
         expr: lictor_problems{kind!~"disk_full|replica_lags|mass_failure|certificate_.*|security_ignored|replica_near_limit|read_replica_votes"} > 0
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} reports {{ $labels.kind }}; `lictor status` says why, and what to do"
