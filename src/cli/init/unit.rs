@@ -162,7 +162,8 @@ fn program() -> Result<String, String> {
     }
     let path = PathBuf::from(PROGRAM);
     let bytes = fs::read(&own).map_err(with_path(&own))?;
-    if atomic_file::read(&path)?.as_ref() != Some(&bytes) {
+    // The program can be larger than `atomic_file::read` allows.
+    if !fs::read(&path).is_ok_and(|installed| installed == bytes) {
         atomic_file::write(&path, &bytes)?;
         report(format!("Copied this program to {PROGRAM}, because the unit cannot run {}.", own.display()));
     }

@@ -286,8 +286,8 @@ fn mistakes_are_named_and_repaired() {
         let expected =
             "root 755 root 644 lictor 600 root 755 root 600 lictor 600 lictor 700 lictor 600 root 644\n";
 
-        // The unit fails, because a port is in use. The program is in a home directory.
-        oak.sh("cp /packages/lictor /root/; systemd-run -q -u busy systemd-socket-activate -l 127.0.0.1:8500 true").success();
+        // The unit fails, because a port is in use. The program is in a home directory, and as large as that of a release.
+        oak.sh("cp /packages/lictor /root/; truncate -s '>80M' /root/lictor; systemd-run -q -u busy systemd-socket-activate -l 127.0.0.1:8500 true").success();
         assert_fails(&oak.sh("/root/lictor init"), &["lictor.service has failed", "127.0.0.1:8500"]);
         oak.sh("systemctl stop busy; ! test -e /etc/lictor.d; umask 000; /root/lictor init").success();
         assert_eq!(oak.sh(modes).success(), expected);
