@@ -244,7 +244,7 @@ fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
                 }
             }
         }
-        oak.wait_for("lictor status", "lictor 0.2.0 on all agents");
+        oak.wait_for("lictor status", "lictor 0.3.0 on all agents");
         renew(lab, &hosts, SECOND_NAME_SERVER, &leases);
         drop(first_server);
         wait_until_well(&hosts, 2, "192.0.2.2");
