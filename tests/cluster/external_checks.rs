@@ -5,14 +5,14 @@ use std::net::TcpListener;
 use hickory_proto::rr::RecordType;
 
 use crate::support::{
-    fresh_address,
+    first_released_program, fresh_address,
     host::{Host, NAMES, ONE_OF_THREE, addresses},
-    released_program, wait_for,
+    wait_for,
 };
 
 #[test]
 fn result_of_the_leader_counts_if_the_other_servers_are_released_ones() {
-    let Some(released) = released_program() else { return };
+    let Some(released) = first_released_program() else { return };
     let ip = fresh_address();
     let target = TcpListener::bind((ip, 0)).unwrap();
     let mut hosts =

@@ -18,8 +18,8 @@ use serde_json::Value;
 use crate::{
     mesh_proxy::traffic::{exchange, start_service},
     support::{
-        DEADLINE, Finished, Folder, LICTOR, Process, exchange_tcp, fresh_address, has, piped, poll, query,
-        released_program, repository, run, wait_for,
+        DEADLINE, Finished, Folder, LICTOR, Process, exchange_tcp, first_released_program, fresh_address,
+        has, piped, poll, query, repository, run, wait_for,
     },
 };
 
@@ -134,7 +134,7 @@ impl Expected {
 
 #[test]
 fn released_datacenters_are_upgraded_and_rotated_under_load() {
-    let Some(released) = released_program() else { return };
+    let Some(released) = first_released_program() else { return };
     let oak = Site::join("oak", &released, &[]);
     let invitation = oak.invite(&["-uses=3"]);
     let [ash, mut fir, gone] = ["ash", "fir", "gone"].map(|name| Site::join(name, &released, &[&invitation]));

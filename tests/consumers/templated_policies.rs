@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{LICTOR, host::Host, program_without_named_ports, released_program, wait_for};
+use crate::support::{LICTOR, first_released_program, host::Host, program_without_named_ports, wait_for};
 
 const SECRET: &str = "00000001-1111-4000-8000-000000000000";
 
@@ -33,7 +33,7 @@ fn nomad_token() -> String {
 
 #[test]
 fn released_client_agent_and_secondary_apply_a_template_for_nomad() {
-    let Some(released) = released_program() else { return };
+    let Some(released) = first_released_program() else { return };
     let mut primary = Host::new("ash");
     let [mut client, mut secondary] = ["elm", "oak"].map(|name| Host::with_program(name, &released));
     primary.start(&[], &["-server", "-bootstrap"]);
@@ -60,7 +60,7 @@ fn released_client_agent_and_secondary_apply_a_template_for_nomad() {
 
 #[test]
 fn template_for_nomad_is_refused_until_the_last_server_is_upgraded() {
-    let Some(released) = released_program() else { return };
+    let Some(released) = first_released_program() else { return };
     let (mut leader, mut older) = (Host::new("ash"), Host::with_program("elm", &released));
     // Without a vote, the older server cannot become the leader.
     let arguments = ["-server", "-read-replica"];

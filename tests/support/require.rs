@@ -101,6 +101,11 @@ fn released_path() -> PathBuf {
     }
 }
 
+/// Returns 0.1.0, which has no keys of hosts, checks by servers or templates for Nomad.
+pub fn first_released_program() -> Option<PathBuf> {
+    existing(released_path().with_file_name("0.1.0/lictor"), "build-release")
+}
+
 /// Returns a build before 0.1.0 that has no named ports, templated policies, IDs of datacenters or reports of health.
 /// Its tests run only on request, so they have `#[ignore]`.
 pub fn program_without_named_ports() -> Option<PathBuf> {

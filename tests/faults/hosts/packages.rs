@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::support::{
-    ARCHITECTURE, Folder, LICTOR, release_file, release_name, released_program, repository, run,
+    ARCHITECTURE, Folder, LICTOR, first_released_program, release_file, release_name, repository, run,
 };
 
 const FOLDER: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/hosts");
@@ -35,7 +35,7 @@ pub fn folder() -> &'static Path {
 /// Adds `released` and `released.deb`, with the scripts of that commit. Returns `false` if its program is missing.
 pub fn add_released() -> bool {
     static IS_BUILT: OnceLock<bool> = OnceLock::new();
-    let Some(program) = released_program() else { return false };
+    let Some(program) = first_released_program() else { return false };
     *IS_BUILT.get_or_init(|| {
         let source = Folder::new();
         let script = r#"git archive "$1" packaging examples/systemd Cargo.toml LICENSE-MIT | tar -x -C "$2""#;
