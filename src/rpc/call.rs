@@ -56,8 +56,8 @@ pub struct Settings {
     pub leader_wait: Duration,
     /// Time limit for a call that does not wait for a change.
     pub time_limit: Duration,
-    /// Time without a response after which a call checks whether the server responds at all, and the time limit for the
-    /// response to this check. It must be longer than a round trip with a lost packet.
+    /// Time without a response after which a call checks whether the server responds at all, and the shortest time limit
+    /// for the response to this check. That limit grows with the measured round trip.
     pub check_wait: Duration,
 }
 
@@ -109,9 +109,9 @@ enum Kind {
     Upload,
 }
 
-/// Time limit for the response to the second check of a write, as a multiple of `Settings::check_wait`. After that, the
-/// result of the write counts as unknown.
-const LAST_CHECK_FACTOR: f64 = 2.4;
+/// How long a write still waits after a failed check, as a multiple of `Settings::check_wait`. After that, its result
+/// counts as unknown.
+const WRITE_GRACE_FACTOR: u32 = 3;
 /// Longest pause between two rounds of retries. Servers hold requests themselves while they wait for a leader.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Time limit for opening a connection while there are servers that were not tried yet.
@@ -456,11 +456,14 @@ impl Client {
         let leader_wait = self.shared.settings.leader_wait;
         let (started, mut round, mut pause) = (Instant::now(), 0, Duration::ZERO);
         let (mut tried, mut last) = (Vec::new(), CallError::NoServers);
+        // The pings to the servers that this round has left as silent.
+        let mut awaited_pongs: Vec<CancellationToken> = Vec::new();
         loop {
             let now = Instant::now();
             let Some((address, connection)) = self.pick(&tried) else {
-                let may_recover =
-                    matches!(last, CallError::NoLeader | CallError::NotSent | CallError::Broken(_));
+                let was_only_slow = awaited_pongs.drain(..).any(|pong| pong.is_cancelled());
+                let may_recover = was_only_slow
+                    || matches!(last, CallError::NoLeader | CallError::NotSent | CallError::Broken(_));
                 let gives_up = self.target.is_some() || tried.is_empty() || !may_recover;
                 if gives_up || now - started >= leader_wait {
                     return Err(last);
@@ -473,20 +476,23 @@ impl Client {
                 continue;
             };
             *current_server = Some(address);
-            let (dial_wait, check_wait) =
-                self.waits(time_limit.saturating_sub(now - started), tried.len(), now);
+            let left = time_limit.saturating_sub(now - started);
+            let (dial_wait, check_wait) = self.waits(left, tried.len(), now);
             let error = match connection.connected(self.connector(), dial_wait, &self.shared.tasks).await {
                 Err(error) => error.into(),
                 Ok(sender) => {
                     let response = attempt(sender.clone().with_identity(self.identity()));
-                    match self.response(kind, check_wait, &connection, sender, response).await {
+                    match self.response(kind, check_wait, left, &connection, sender, response).await {
                         Ok(result) => return Ok(result),
                         // The body of an upload can be sent only once.
                         Err(error @ CallError::Denied(_)) if kind == Kind::Upload => return Err(error),
                         Err(error @ (CallError::NoLeader | CallError::NotSent | CallError::Denied(_))) => {
                             error
                         }
-                        Err(error @ CallError::Broken(_)) if kind == Kind::Read => error,
+                        Err(error @ CallError::Broken(_)) if kind == Kind::Read => {
+                            awaited_pongs.extend(connection.awaited_pong());
+                            error
+                        }
                         Err(error @ CallError::Broken(_)) => {
                             self.shared.servers().failed(address);
                             return Err(error);
@@ -519,44 +525,56 @@ impl Client {
         (dial_wait, check_wait)
     }
 
-    /// Waits for a response. If it takes longer than `usual`, this checks whether the server responds at all, because its process may
-    /// be frozen, or its host unreachable. If the check fails, later calls go to another server. A read then fails at
-    /// once, so that it can be repeated there. A write fails after a second failed check.
+    /// Waits for the response to a call that has the time `left`. A read fails as soon as any call finds the server
+    /// silent, so that it can be repeated at another one.
     async fn response<T>(
         &self,
         kind: Kind,
-        usual: Duration,
+        check_wait: Duration,
+        left: Duration,
         connection: &ServerConnection,
         sender: Sender,
-        mut response: Pending<Result<T, Status>>,
+        response: Pending<Result<T, Status>>,
     ) -> Result<T, CallError> {
         if self.target.is_some() || kind == Kind::Upload || self.servers() < 2 {
             return Ok(response.await?);
         }
         let mut failed_checks = connection.failed_checks();
-        let (mut pause, mut check_wait) = (usual, usual);
+        tokio::select! {
+            biased;
+            response = response => Ok(response?),
+            _ = failed_checks.changed(), if kind == Kind::Read => Err(no_response()),
+            () = self.until_silent(kind, check_wait, left, connection, sender) => Err(no_response()),
+        }
+    }
+
+    /// Checks at growing intervals whether a server responds at all, because it may be frozen or unreachable. Returns once
+    /// the call must give up. Later calls then go to another server.
+    async fn until_silent(
+        &self,
+        kind: Kind,
+        check_wait: Duration,
+        left: Duration,
+        connection: &ServerConnection,
+        sender: Sender,
+    ) {
+        let mut pause = check_wait;
         loop {
-            tokio::select! {
-                biased;
-                response = &mut response => return Ok(response?),
-                _ = failed_checks.changed(), if kind == Kind::Read => return Err(no_response()),
-                () = sleep(pause) => {}
-            }
-            let ping = ping(sender.clone());
-            let responds = tokio::select! {
-                biased;
-                response = &mut response => return Ok(response?),
-                responds = connection.responds(check_wait, ping) => responds,
-            };
-            if responds {
-                (pause, check_wait) = ((pause * 2).max(usual), usual);
+            sleep(pause).await;
+            pause *= 2;
+            // A call with little time, such as a DNS query, must still reach a second server.
+            let time_limit = connection.round_trip().time_limit().min(left / 3).max(check_wait);
+            let pong = connection.ping(ping(sender.clone()), &self.shared.tasks);
+            if timeout(time_limit, pong.cancelled()).await.is_ok() {
                 continue;
             }
+            connection.abandon_reads();
             self.shared.servers().failed(sender.server);
-            if kind == Kind::Read || check_wait > usual {
-                return Err(no_response());
+            // A write cannot be repeated, and the link may have become slow since it was measured.
+            if kind == Kind::Read || timeout(WRITE_GRACE_FACTOR * check_wait, pong.cancelled()).await.is_err()
+            {
+                return;
             }
-            (pause, check_wait) = (Duration::ZERO, usual.mul_f64(LAST_CHECK_FACTOR));
         }
     }
 

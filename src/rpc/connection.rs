@@ -1,7 +1,7 @@
 //! The connection to one server. All calls to the server share it. It is opened for the first call and again after it
 //! breaks.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use h2::{Ping, PingPong};
 use hyper::rt::Executor;
@@ -15,15 +15,17 @@ use super::{
     connect::{ConnectError, Connector, removal},
     connection_task::run_after_callers,
     joined_frames::JoinedFrames,
+    round_trip::RoundTrip,
     sender::Sender,
 };
-use lictor_io::task::SpawnBoxed;
+use lictor_io::{mutex::lock, task::SpawnBoxed};
 
 pub struct ServerConnection {
     address: SocketAddr,
     state: Mutex<State>,
-    /// Time and result of the last check whether the server responds.
-    check: Mutex<Option<(Instant, bool)>>,
+    /// The last result of [`ServerConnection::ping`].
+    last_pong: std::sync::Mutex<Option<CancellationToken>>,
+    round_trip: Arc<std::sync::Mutex<RoundTrip>>,
     /// Number of failed checks. Reads that wait for the server are then sent to another one.
     failed_checks: watch::Sender<u64>,
 }
@@ -58,24 +60,42 @@ const HEADER_BYTES_MAX: u32 = 16 << 10;
 
 impl ServerConnection {
     pub fn new(address: SocketAddr) -> Self {
-        let (state, check, failed_checks) = (Mutex::default(), Mutex::default(), watch::Sender::new(0));
-        ServerConnection { address, state, check, failed_checks }
+        ServerConnection {
+            address,
+            state: Mutex::default(),
+            last_pong: Default::default(),
+            round_trip: Arc::default(),
+            failed_checks: watch::Sender::new(0),
+        }
     }
 
-    /// Returns whether the server responds to `ping` within `wait`. Calls that check at the same time share the result.
-    pub async fn responds(&self, wait: Duration, ping: impl Future) -> bool {
-        let start = Instant::now();
-        // The check of another call may have a longer time limit.
-        let Ok(mut check) = timeout(wait, self.check.lock()).await else { return false };
-        if let Some((_, responds)) = check.filter(|(at, _)| *at >= start) {
-            return responds;
+    /// Sends a ping unless one is on its way, and returns a token that is cancelled by the response.
+    ///
+    /// The ping outlives its callers, because a late response shows that the link is slow. It ends with the connection.
+    pub fn ping(&self, ping: impl Future + Send + 'static, tasks: &Tasks) -> CancellationToken {
+        let mut last_pong = lock(&self.last_pong);
+        if let Some(pong) = last_pong.as_ref().filter(|pong| !pong.is_cancelled()) {
+            return pong.clone();
         }
-        let responds = timeout(wait, ping).await.is_ok();
-        *check = Some((Instant::now(), responds));
-        if !responds {
-            self.abandon_reads();
-        }
-        responds
+        let pong = last_pong.insert(CancellationToken::new()).clone();
+        let pending = pong.clone().drop_guard();
+        let round_trip = self.round_trip.clone();
+        tasks.execute(async move {
+            let sent = Instant::now();
+            ping.await;
+            lock(&round_trip).record(sent.elapsed());
+            drop(pending);
+        });
+        pong
+    }
+
+    /// Returns the token of the ping that is on its way, if there is one.
+    pub fn awaited_pong(&self) -> Option<CancellationToken> {
+        lock(&self.last_pong).clone().filter(|pong| !pong.is_cancelled())
+    }
+
+    pub fn round_trip(&self) -> RoundTrip {
+        *lock(&self.round_trip)
     }
 
     /// Makes the reads that wait for this server go to another one.
@@ -125,7 +145,10 @@ impl ServerConnection {
     }
 
     async fn dial(&self, connector: &Connector, tasks: &Tasks) -> Result<Sender, ConnectError> {
+        let started = Instant::now();
         let stream = connector.connect(self.address).await?;
+        // TCP and TLS need one round trip each.
+        lock(&self.round_trip).record(started.elapsed() / 2);
         let removed = removal(connector.tls.as_ref(), &stream);
         let mut http = h2::client::Builder::new();
         http.initial_window_size(STREAM_WINDOW_BYTES)
@@ -138,13 +161,14 @@ impl ServerConnection {
         let (sender, mut connection) =
             http.handshake(JoinedFrames::new(stream)).await.map_err(io::Error::other)?;
         let pings = connection.ping_pong();
-        tasks.execute(async {
+        let round_trip = self.round_trip.clone();
+        tasks.execute(async move {
             // Pending calls receive the error themselves.
             tokio::select! {
                 biased;
                 _ = run_after_callers(connection) => {}
                 () = removed => {}
-                () = ping_until_silent(pings) => {}
+                () = ping_until_silent(pings, &round_trip) => {}
             }
         });
         Ok(Sender::new(sender, self.address))
@@ -167,13 +191,15 @@ impl ServerConnection {
     }
 }
 
-async fn ping_until_silent(pings: Option<PingPong>) {
+async fn ping_until_silent(pings: Option<PingPong>, round_trip: &std::sync::Mutex<RoundTrip>) {
     let Some(mut pings) = pings else { return std::future::pending().await };
     loop {
         sleep(KEEP_ALIVE).await;
+        let sent = Instant::now();
         if timeout(KEEP_ALIVE_WAIT, pings.ping(Ping::opaque())).await.is_err() {
             return;
         }
+        lock(round_trip).record(sent.elapsed());
     }
 }
 

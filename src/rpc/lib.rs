@@ -45,6 +45,7 @@ mod problem;
 mod raft_connection;
 mod replica;
 mod replica_connection;
+mod round_trip;
 mod rows;
 mod sender;
 mod servers;

@@ -256,12 +256,10 @@ async fn calls_with_enough_time_wait_longer_while_many_agents_start() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_check_does_not_wait_for_a_long_one() {
+async fn checks_share_a_ping_that_outlives_them() {
     let connection = crate::connection::ServerConnection::new((HERE, 1).into());
-    let check = |secs| connection.responds(Duration::from_secs(secs), std::future::pending::<()>());
-    tokio::select! {
-        biased;
-        _ = check(5) => panic!("the long check has ended first"),
-        responds = check(1) => assert!(!responds),
-    }
+    let tasks = crate::connection::Tasks { tracker: Default::default(), stop: Default::default() };
+    drop(connection.ping(tokio::time::sleep(Duration::from_millis(800)), &tasks));
+    connection.ping(std::future::ready(()), &tasks).cancelled().await;
+    assert_eq!(connection.round_trip().time_limit(), Duration::from_millis(1600));
 }

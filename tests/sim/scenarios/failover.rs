@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use crate::{support::security::ROOT, world::World};
+use crate::{simulator::links::Quality, support::security::ROOT, world::World};
 
-scenarios![lost_registrations_return_without_waiting_for_anti_entropy,];
+scenarios![
+    lost_registrations_return_without_waiting_for_anti_entropy,
+    requests_work_on_a_link_that_becomes_slow: 0..8
+];
 
 /// Shorter than the interval of anti-entropy, so that only an agent that notices the loss of its services is in time.
 const BEFORE_ANTI_ENTROPY: Duration = Duration::from_secs(40);
@@ -33,5 +36,20 @@ fn lost_registrations_return_without_waiting_for_anti_entropy() {
         world.wait("the service", is_registered);
         world.restore(3, &snapshot);
         world.wait("the service that the snapshot lacks", is_registered);
+    });
+}
+
+/// The second delay exceeds all fixed time limits, so the agent must have measured the link.
+fn requests_work_on_a_link_that_becomes_slow() {
+    World::run(&[(3, 1)], "", |world| {
+        let client = world.api(3);
+        for delay_millis_max in [400, 650] {
+            world.network.heal();
+            world.network.degrade(&[3], Quality { loss_percent: 0, delay_millis_max });
+            for number in 0..40 {
+                client.put("/v1/kv/key", &number.to_string()).unwrap();
+                assert_eq!(client.get("/v1/kv/key?raw").unwrap(), number);
+            }
+        }
     });
 }

@@ -274,8 +274,7 @@ fn datacenter_with_a_leader_has_no_reports() {
         flap(world);
         let stored = world.api(0).get("/v1/health/checks/denied").unwrap();
         assert_eq!(stored[0]["Status"], "critical", "the recovery is denied");
-        // With longer delays, an agent takes the servers for frozen, and its writes fail.
-        world.network.degrade(&[sender], Quality { loss_percent: 0, delay_millis_max: 150 });
+        world.network.degrade(&[sender], Quality { loss_percent: 0, delay_millis_max: 400 });
         flap(world);
         world.network.heal();
         let leader = world.leader("dc1");
