@@ -21,7 +21,12 @@ pub struct Label {
     fingerprint: Option<String>,
     /// See [`ReplicaEnd::scope`](lictor_rpc::ReplicaEnd::scope).
     pub scope: ReadScope,
+    /// Whether it was the token of the host.
+    is_of_host: bool,
 }
+
+/// The last word of a label for the token of the host.
+const HOST: &str = "host";
 
 impl Label {
     fn parse(id: &str) -> Label {
@@ -29,12 +34,14 @@ impl Label {
         let (salt, fingerprint) = (words.next().unwrap_or_default(), words.next());
         let mut digest = || words.next().and_then(|id| id.parse().ok()).unwrap_or_default();
         let scope = ReadScope { services: digest(), queries: digest() };
-        Label { salt, fingerprint, scope }
+        Label { salt, fingerprint, scope, is_of_host: words.next().is_some_and(|word| word == HOST) }
     }
 
-    /// Returns whether the replica was received with this token.
+    /// Returns whether the replica was received with this token. A rotation changes only the secret of the host's token, and
+    /// not its rights.
     pub fn is_of(&self, token: &DnsToken, secret: &Secret) -> bool {
         self.fingerprint == token.fingerprint(secret, &self.salt)
+            || self.is_of_host && token.tokens.is_rotated(secret)
     }
 }
 
@@ -77,6 +84,9 @@ pub fn save(
 ) -> Result<(), String> {
     let salt = random::id().to_string();
     let id = match token.fingerprint(secret, &salt) {
+        Some(fingerprint) if token.tokens.is_of_host(secret) => {
+            format!("{salt} {fingerprint} {services} {queries} {HOST}")
+        }
         Some(fingerprint) => format!("{salt} {fingerprint} {services} {queries}"),
         None => salt,
     };
@@ -91,7 +101,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::tokens::agent::AgentTokens;
+    use crate::tokens::{agent::AgentTokens, purpose::TokenPurpose};
 
     #[test]
     fn stored_replica_belongs_to_the_token_with_which_it_was_received() {
@@ -113,6 +123,22 @@ mod tests {
             assert!(others.iter().all(|(token, secret)| !label.is_of(token, secret)));
             let expected = if label.fingerprint.is_some() { scope } else { ReadScope::default() };
             assert_eq!(label.scope, expected);
+        }
+    }
+
+    #[test]
+    fn rotated_token_inherits_only_the_replica_of_the_hosts_token() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("replica.snapshot");
+        let [former, rotated, other] = ["former", "rotated", "other"].map(|secret| Secret(secret.into()));
+        let token = DnsToken::new(AgentTokens::default(), true);
+        token.tokens.set(TokenPurpose::Agent, former.clone());
+        token.tokens.set_rotated(rotated.clone(), Secret::default());
+        for (saved_with, read_with, is_usable) in
+            [(&former, &rotated, true), (&other, &rotated, false), (&former, &other, false)]
+        {
+            save(&path, &Catalog::default(), ReadScope::default(), &token, saved_with).unwrap();
+            assert_eq!(load(&path).unwrap().label.is_of(&token, read_with), is_usable);
         }
     }
 }

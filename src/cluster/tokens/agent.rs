@@ -18,6 +18,8 @@ pub struct AgentTokens {
     saved: Arc<Mutex<SavedTokens>>,
     /// The token of the host and that for replication, if a rotation has replaced those in the configuration.
     rotated: watch::Sender<Option<[Secret; 2]>>,
+    /// The token of the host before the last rotation.
+    replaced: watch::Sender<Option<Secret>>,
     /// Whether a rotation has given this server a newer token, which its own catalog does not have yet.
     has_successor: watch::Sender<bool>,
 }
@@ -51,9 +53,23 @@ impl AgentTokens {
     /// Replaces the token of this host wherever it is used, and the token for replication unless the new one is empty. This
     /// outlasts reloads.
     pub fn set_rotated(&self, own: Secret, replication: Secret) {
+        let former = self.get(TokenPurpose::Agent);
+        if former != own {
+            self.replaced.send_replace(Some(former));
+        }
         self.rotated.send_replace(Some([own, replication]));
         let current = self.secrets.borrow().clone();
         self.publish(current);
+    }
+
+    /// Returns whether this is the token of the host, or was until the last rotation.
+    pub(crate) fn is_of_host(&self, secret: &Secret) -> bool {
+        self.get(TokenPurpose::Agent) == *secret || self.replaced.borrow().as_ref() == Some(secret)
+    }
+
+    /// Returns whether a rotation has given the host this token.
+    pub(crate) fn is_rotated(&self, secret: &Secret) -> bool {
+        self.rotated.borrow().as_ref().is_some_and(|[own, _]| own == secret)
     }
 
     /// Notes whether this server still waits for its catalog before it uses its new token.
@@ -145,6 +161,7 @@ impl Default for AgentTokens {
             secrets: watch::Sender::new(Default::default()),
             saved: Arc::default(),
             rotated: watch::Sender::new(None),
+            replaced: watch::Sender::new(None),
             has_successor: watch::Sender::new(false),
         }
     }

@@ -13,7 +13,7 @@ use lictor_raft::Raft;
 /// The token for DNS of this agent. Clones share it.
 #[derive(Clone, Default)]
 pub struct DnsToken {
-    tokens: AgentTokens,
+    pub(crate) tokens: AgentTokens,
     /// Whether this agent uses access control.
     has_acls: bool,
     /// Set if the token is sent to other datacenters. Tokens that are valid only in the datacenter of this server are

@@ -18,6 +18,7 @@ scenarios![
     privileged_tokens_and_auth_methods_end_unless_they_are_kept,
     hosts_that_were_off_catch_up_or_say_what_they_need,
     server_that_missed_a_rotation_keeps_answering_for_another_datacenter,
+    stored_replicas_stay_valid_after_a_rotation,
     rotation_continues_after_the_loss_of_its_command_and_its_leader,
     holder_of_an_old_backup_gets_no_host_and_no_secret,
     host_that_was_off_prefers_the_real_servers_to_a_removed_one,
@@ -350,4 +351,22 @@ fn host_that_joins_after_the_list_stops_the_rotation() {
     run(&mut oak.command(&["remove", "late"])).success();
     rotate(&oak);
     oak.wait_for_status(Finished::is_success);
+}
+
+fn stored_replicas_stay_valid_after_a_rotation() {
+    const NAME: &str = "web.service.dc1.consul.";
+    let mut oak = Site::joined("oak", &[]);
+    let mut ash = Site::joined("ash", &[&oak.invite(&[])]);
+    let mut far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    far.wait_for_name(NAME, &[&oak, &ash]);
+    sleep(15);
+    rotate(&oak);
+    for site in [&mut ash, &mut far, &mut oak] {
+        site.agent = None;
+    }
+    for site in [&mut ash, &mut far] {
+        site.restart();
+        sleep(5);
+        assert_eq!(site.resolve("oak.node.dc1.consul."), addresses(&[&oak]), "{}", site.log());
+    }
 }
