@@ -15,6 +15,8 @@ use crate::{
 /// How often a GET request is repeated, and the pause in between.
 const READS_MAX: usize = 100;
 const PAUSE: Duration = Duration::from_millis(100);
+/// Each such read takes 7 s, during which the caller cannot restart a server that has ended.
+const READS_WITHOUT_LEADER_MAX: usize = 3;
 
 /// Returns a name that no other object has.
 pub fn unique(prefix: &str) -> String {
@@ -48,8 +50,11 @@ pub fn send_all(api: Api, scope: &str) -> Result<(), String> {
             if text.contains(&expected) { Ok(text) } else { Err(format!("{method} {path}: {text}")) }
         };
         let mut response = send();
+        let mut without_leader = 0;
         for _ in 0..READS_MAX {
-            if method != "GET" || response.is_ok() {
+            without_leader +=
+                usize::from(response.as_ref().is_err_and(|error| error.contains("No cluster leader")));
+            if method != "GET" || response.is_ok() || without_leader == READS_WITHOUT_LEADER_MAX {
                 break;
             }
             thread::park_timeout(PAUSE);
