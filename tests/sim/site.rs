@@ -3,6 +3,7 @@
 use std::{
     fs,
     net::{IpAddr, Ipv4Addr},
+    path::PathBuf,
     process::Command,
     time::Duration,
 };
@@ -26,11 +27,20 @@ pub struct Site {
     pub agent: Option<Process>,
     /// Whether `lictor init` gets `-bind`.
     pub is_bound: bool,
+    /// The data directory of an agent that has joined without `lictor init`. Commands find their settings there.
+    pub joined_data: Option<PathBuf>,
 }
 
 impl Site {
     pub fn new(name: &'static str) -> Site {
-        Site { name, address: fresh_address(), folder: Folder::new(), agent: None, is_bound: true }
+        Site {
+            name,
+            address: fresh_address(),
+            folder: Folder::new(),
+            agent: None,
+            is_bound: true,
+            joined_data: None,
+        }
     }
 
     /// Sets a host up, and waits until it is a healthy member with the service `web`.
@@ -74,7 +84,8 @@ impl Site {
 
     pub fn command(&self, words: &[&str]) -> Command {
         let mut command = piped(LICTOR);
-        command.args(words).env(MACHINE, self.address.to_string()).env("LICTOR_DIR", &self.folder);
+        let directory = self.joined_data.as_deref().unwrap_or(&self.folder);
+        command.args(words).env(MACHINE, self.address.to_string()).env("LICTOR_DIR", directory);
         command
     }
 

@@ -75,6 +75,7 @@ fn join_in_way(name: &'static str, invitation: &str, way: usize) -> Site {
                 .arg(format!("-data-dir={}", data.display()))
                 .arg(format!("-config-dir={}", site.folder.display()));
             site.agent = Some(Process::start(command.env("LICTOR_INVITATION", invitation)));
+            site.joined_data = Some(data);
             return site;
         }
     };
