@@ -394,6 +394,7 @@ impl World {
     /// Repeats `attempt` until it succeeds, and prints how long that took. Meanwhile, agents that have ended by
     /// themselves are started again, as systemd would. After the deadline, the test fails with the last error.
     #[allow(clippy::disallowed_methods, reason = "attempts may take long, so that they cannot be counted")]
+    #[track_caller]
     pub fn wait<T>(&mut self, what: &str, mut attempt: impl FnMut(&World) -> Result<T, String>) -> T {
         let start = Instant::now();
         loop {
@@ -415,6 +416,7 @@ impl World {
 
     /// Waits until each agent in `asked` returns exactly the hosts `expected` for the service `web` of a datacenter,
     /// and does not mark the response as stale.
+    #[track_caller]
     pub fn wait_for_web(&mut self, asked: &[usize], datacenter: &str, expected: &[usize]) {
         let name = format!("web.service.{datacenter}.consul");
         let expected: BTreeSet<Ipv4Addr> = expected.iter().map(|at| self.hosts[*at].address).collect();

@@ -3,6 +3,8 @@
 
 #[macro_use]
 mod runner;
+mod exceptions;
+mod explore;
 mod grpc_client;
 mod invited;
 mod network;
@@ -27,5 +29,9 @@ mod recorded;
 mod scenarios;
 
 fn main() -> std::process::ExitCode {
-    runner::main(&[&[random::SCENARIOS, random::rejections::SCENARIOS], scenarios::ALL].concat().concat())
+    runner::main(
+        &[&[random::SCENARIOS, random::rejections::SCENARIOS, exceptions::SCENARIOS], scenarios::ALL]
+            .concat()
+            .concat(),
+    )
 }

@@ -2,8 +2,10 @@
 //!
 //! It takes the filters and the flags `--exact`, `--skip`, `--list` and `--nocapture` of the standard harness.
 //! `LICTOR_SEEDS` is a seed or a range such as `100..140`, which replaces the seeds of all selected scenarios.
+//! `--explore 10m` runs new seeds for that time.
 
 use std::{
+    collections::BTreeMap,
     env, fs,
     ops::Range,
     panic,
@@ -23,7 +25,8 @@ use nix::{
     unistd::Pid,
 };
 
-use crate::simulator;
+use crate::{exceptions::Counts, explore::Exploration, simulator};
+use lictor::syntax::parse_duration;
 
 /// A function that a test runs in the simulator.
 #[derive(Clone)]
@@ -60,6 +63,11 @@ impl Scenario {
     pub fn name(&self) -> &'static str {
         self.path.split_once("::").unwrap().1
     }
+
+    /// Returns `false` for the tests of the judges, whose seeds are the numbers of their cases.
+    fn takes_any_seed(&self) -> bool {
+        !self.name().starts_with("random::rejections::")
+    }
 }
 
 pub fn main(scenarios: &[Scenario]) -> ExitCode {
@@ -71,67 +79,121 @@ pub fn main(scenarios: &[Scenario]) -> ExitCode {
         run_here(scenario, seed.parse().unwrap(), job.parse().unwrap());
         return ExitCode::SUCCESS;
     }
-    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
-    let runs = select(scenarios, &arguments);
-    if has("--list") {
+    let options = Options::parse(&arguments);
+    let selected = scenarios.iter().filter(|scenario| options.selects(scenario));
+    if let Some(time) = options.exploration {
+        let (random, others) = selected
+            .filter(|scenario| scenario.takes_any_seed())
+            .partition(|scenario| scenario.name().starts_with("random::"));
+        let first_seed = options.seeds.as_ref().map(|seeds| seeds.start);
+        return run_all(Exploration::start([random, others], time, first_seed), options.shows_story);
+    }
+    let runs = Vec::from_iter(
+        selected.flat_map(|scenario| options.seeds_of(scenario).map(move |seed| (scenario, seed))),
+    );
+    if options.only_lists {
         runs.iter().for_each(|(scenario, seed)| println!("{} (seed {seed}): test", scenario.name()));
         return ExitCode::SUCCESS;
     }
     println!("\nrunning {} tests", runs.len());
-    let (count, runs, failures) = (runs.len(), Mutex::new(runs.into_iter()), Mutex::new(Vec::new()));
+    run_all(runs.into_iter(), options.shows_story)
+}
+
+/// What the arguments and the environment ask for.
+#[derive(Default)]
+struct Options {
+    filters: Vec<String>,
+    skipped: Vec<String>,
+    is_exact: bool,
+    only_ignored: bool,
+    only_lists: bool,
+    shows_story: bool,
+    seeds: Option<Range<u64>>,
+    exploration: Option<Duration>,
+}
+
+impl Options {
+    fn parse(arguments: &[String]) -> Options {
+        let mut options = Options::default();
+        let mut words = arguments.iter().cloned();
+        while let Some(word) = words.next() {
+            match word.as_str() {
+                "--ignored" => options.only_ignored = true,
+                "--exact" => options.is_exact = true,
+                "--list" => options.only_lists = true,
+                "--nocapture" => options.shows_story = true,
+                "--skip" => options.skipped.extend(words.next()),
+                "--explore" => options.exploration = Some(parse_time(&words.next().unwrap_or_default())),
+                "--test-threads" | "--color" | "--format" | "-Z" => drop(words.next()),
+                _ if word.starts_with('-') => {}
+                _ => options.filters.push(word),
+            }
+        }
+        let number = |text: &str| {
+            text.parse::<u64>().unwrap_or_else(|_| panic!("LICTOR_SEEDS has {text:?}, expected 7 or 0..100"))
+        };
+        options.seeds = env::var("LICTOR_SEEDS").ok().map(|text| match text.split_once("..") {
+            Some((start, end)) => number(start)..number(end),
+            None => number(&text)..number(&text) + 1,
+        });
+        options
+    }
+
+    fn selects(&self, scenario: &Scenario) -> bool {
+        let matches = |filter: &String| {
+            if self.is_exact { scenario.name() == filter } else { scenario.name().contains(filter) }
+        };
+        let is_named = self.filters.is_empty() || self.filters.iter().any(matches);
+        is_named && !self.only_ignored && !self.skipped.iter().any(matches)
+    }
+
+    fn seeds_of(&self, scenario: &Scenario) -> Range<u64> {
+        let requested = self.seeds.clone().filter(|_| self.is_exact || scenario.takes_any_seed());
+        requested.unwrap_or(scenario.seeds.clone())
+    }
+}
+
+fn parse_time(text: &str) -> Duration {
+    let nanos = parse_duration(text).ok().and_then(|time| u64::try_from(time.nanos).ok());
+    Duration::from_nanos(
+        nanos.unwrap_or_else(|| panic!("--explore has {text:?}, expected a time such as 10m")),
+    )
+}
+
+/// The results of all runs.
+#[derive(Default)]
+struct Summary {
+    passed: usize,
+    /// The message and the command of each failed run, by its judge: the place in the source that has rejected it.
+    failures: BTreeMap<String, Vec<String>>,
+    excused: Counts,
+}
+
+/// Runs seeds on all cores, and prints their summary.
+fn run_all<'a>(runs: impl Iterator<Item = (&'a Scenario, u64)> + Send, shows_story: bool) -> ExitCode {
+    let runs = Mutex::new(runs);
+    let summary = Mutex::new(Summary::default());
     let work = |job: usize| {
         while let Some((scenario, seed)) = { runs.lock().unwrap().next() } {
-            let outcome = run_and_report(scenario, seed, job, has("--nocapture"));
-            failures.lock().unwrap().extend(outcome.err());
+            run_and_report(scenario, seed, job, shows_story, &summary);
         }
     };
     let jobs = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| (0..jobs).for_each(|job| drop(scope.spawn(move || work(job)))));
-    let failures = failures.into_inner().unwrap();
-    failures.iter().for_each(|failure| println!("failed: {failure}"));
-    let result = if failures.is_empty() { "ok" } else { "FAILED" };
-    println!("\ntest result: {result}. {} passed; {} failed\n", count - failures.len(), failures.len());
-    if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
 
-/// Returns the scenarios and seeds that the arguments and the environment select.
-fn select<'a>(scenarios: &'a [Scenario], arguments: &[String]) -> Vec<(&'a Scenario, u64)> {
-    let (mut filters, mut skipped, mut is_exact, mut words) =
-        (Vec::new(), Vec::new(), false, arguments.iter());
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--ignored" => return Vec::new(),
-            "--exact" => is_exact = true,
-            "--skip" => skipped.extend(words.next()),
-            "--test-threads" | "--color" | "--format" | "-Z" => drop(words.next()),
-            _ if word.starts_with('-') => {}
-            _ => filters.push(word),
-        }
+    let Summary { passed, failures, excused } = summary.into_inner().unwrap();
+    excused.print();
+    for (judge, runs) in &failures {
+        println!("\n{} rejected by {judge}\n{}", runs.len(), runs.join("\n"));
     }
-    let number = |text: &str| {
-        text.parse::<u64>().unwrap_or_else(|_| panic!("LICTOR_SEEDS has {text:?}, expected 7 or 0..100"))
-    };
-    let seeds = env::var("LICTOR_SEEDS").ok().map(|text| match text.split_once("..") {
-        Some((start, end)) => number(start)..number(end),
-        None => number(&text)..number(&text) + 1,
-    });
-    let is_selected = |scenario: &&Scenario| {
-        let matches = |filter: &&String| {
-            if is_exact { scenario.name() == *filter } else { scenario.name().contains(*filter) }
-        };
-        (filters.is_empty() || filters.iter().any(matches)) && !skipped.iter().any(matches)
-    };
-    let with_seeds = |scenario: &'a Scenario| {
-        seeds.clone().unwrap_or(scenario.seeds.clone()).map(move |seed| (scenario, seed))
-    };
-    scenarios.iter().filter(is_selected).flat_map(with_seeds).collect()
+    let failed: usize = failures.values().map(Vec::len).sum();
+    let result = if failed == 0 { "ok" } else { "FAILED" };
+    println!("\ntest result: {result}. {passed} passed; {failed} failed\n");
+    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Runs a seed, and prints its result. For a failure, it also prints the end of its story.
-///
-/// # Errors
-/// Returns the command that repeats it.
-fn run_and_report(scenario: &Scenario, seed: u64, job: usize, shows_story: bool) -> Result<(), String> {
+fn run_and_report(scenario: &Scenario, seed: u64, job: usize, shows_story: bool, summary: &Mutex<Summary>) {
     let name = scenario.name();
     let folder = env::temp_dir().join(format!(
         "lictor-sim-{}-{}-{seed}",
@@ -141,14 +203,17 @@ fn run_and_report(scenario: &Scenario, seed: u64, job: usize, shows_story: bool)
     let output = child(name, seed, job, &folder).output().unwrap();
     let story = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let lines: Vec<String> = story.lines().map(|line| line.chars().take(LINE_CHARS_MAX).collect()).collect();
+    let mut summary = summary.lock().unwrap();
     if output.status.success() {
+        summary.passed += 1;
+        summary.excused.add_saved(&folder);
         let story =
             if shows_story { format!("{story}The log is {}/log\n", folder.display()) } else { String::new() };
         println!("{story}test {name} (seed {seed}) ... ok {}", lines.last().unwrap());
         if !shows_story {
             fs::remove_dir_all(folder).unwrap();
         }
-        return Ok(());
+        return;
     }
     let panic_at = lines.iter().position(|line| line.contains(" panicked at ")).unwrap_or(lines.len());
     let end = &lines[panic_at.saturating_sub(STORY_LINES_MAX / 2)..];
@@ -159,7 +224,10 @@ fn run_and_report(scenario: &Scenario, seed: u64, job: usize, shows_story: bool)
         end[..end.len().min(STORY_LINES_MAX)].join("\n"),
         folder.display(),
     );
-    Err(command)
+    let place = lines.get(panic_at).and_then(|line| line.rsplit(' ').next());
+    let judge = place.map_or(output.status.to_string(), String::from);
+    let message = lines.get(panic_at + 1).map_or("", String::as_str);
+    summary.failures.entry(judge).or_default().push(format!("  {command}\n    {message:.160}"));
 }
 
 /// Returns the command that runs a seed with its files in a new folder.
@@ -184,6 +252,7 @@ fn run_here(scenario: &Scenario, seed: u64, job: usize) {
     }));
     simulator::run(seed, scenario.run);
     simulator::log::save();
+    Counts::save(&env::temp_dir());
     println!("<{:.3}s> for {} simulated s", cpu_time().as_secs_f64(), simulator::now() / 1000);
 }
 

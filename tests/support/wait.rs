@@ -11,6 +11,7 @@ pub const DEADLINE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Waits until `condition` returns a value. After two minutes, it panics with the text of `state`.
+#[track_caller]
 pub fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>, state: impl Fn() -> String) -> T {
     let mut found = None;
     poll(4 * DEADLINE, &mut || {

@@ -9,6 +9,7 @@ use super::{
     verdict::Observer,
 };
 use crate::{
+    exceptions::Exception,
     support::{run, system::thread},
     world::{PRIMARY, World},
     writes,
@@ -60,14 +61,11 @@ pub fn check_answers(world: &mut World, faults: &[Fault]) {
         let check = |at: usize, observer: &mut Observer| {
             let host = &world.hosts[at];
             observer.check(world, at, || wrong_result(at))?;
-            // An agent without rights may read nothing. One that exits or lacks descriptors accepts no connection.
-            if host.lacks_rights
-                || facts.hosts[at].may_exit
-                || !world.network.machine(at).has_free_descriptors()
+            if Exception::LacksRights.excuses(host.lacks_rights)
+                || Exception::ExitAfterFailedSync.excuses(facts.hosts[at].may_exit)
+                || Exception::NoDescriptors.excuses(!world.network.machine(at).has_free_descriptors())
+                || Exception::UnwrittenFailure.excuses(has_unwritten_failure)
             {
-                return Ok(());
-            }
-            if has_unwritten_failure {
                 return Ok(());
             }
             let checked = world.datacenters().iter().try_for_each(|datacenter| {

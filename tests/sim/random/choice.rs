@@ -8,6 +8,7 @@ use super::{
     tokens::{TokenFault, User},
 };
 use crate::{
+    exceptions::Exception,
     simulator::{disk::Syncs, links::Quality},
     world::World,
 };
@@ -85,9 +86,9 @@ const CHANGES: [Kind; 9] = [
     |choice| Fault::RollBack(vec![choice.host()]),
     |choice| Fault::Restore(choice.host()),
     |choice| {
-        // A read replica would keep its vote, which is a problem until an operator ends it.
         let mut voters = choice.servers.clone();
-        voters.retain(|at| !choice.world.hosts[*at].is_read_replica);
+        voters
+            .retain(|at| !Exception::RecoveryOnReadReplica.excuses(choice.world.hosts[*at].is_read_replica));
         Fault::Recover(voters[choice.random.usize(..voters.len())])
     },
     |choice| Fault::Lose(choice.host()),
@@ -175,13 +176,13 @@ pub fn select(random: &mut Rng, round: usize, world: &World, leaders: [usize; 2]
         kind(&mut Choice { random, world, servers, clients: world.clients(name) })
     };
     let (group, main, _) = main_kind(round);
-    let (is_outage, has_second) = (group == Group::Outage, has_second && group != Group::Mistake);
+    let has_second = has_second && !Exception::MistakeComesAlone.excuses(group == Group::Mistake);
     let mut faults = vec![pick(first, main)];
     // A secondary datacenter without data cannot check the token of a restore without the primary one.
     let needs_primary = first == 1 && matches!(&faults[0], Fault::Wipe(hosts) if hosts.len() > 1);
-    let has_second = has_second && !needs_primary;
+    let has_second = has_second && !Exception::RestoreNeedsPrimary.excuses(needs_primary);
     faults.extend(has_second.then(|| match faults[0] {
-        _ if is_outage => pick(second, kind),
+        _ if !Exception::ChangeComesAlone.excuses(group == Group::Change) => pick(second, kind),
         Fault::Restart(_) => pick(first, |choice| choice.cut_between_datacenters()),
         _ if is_cut => pick(first, |choice| choice.cut_between_datacenters()),
         _ => pick(1 - first, kind),

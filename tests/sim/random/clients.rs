@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use crate::{
     api::Api,
+    exceptions::Exception,
     history::{Event, Operation, is_linearizable},
     simulator::now,
     support::{security::ROOT, system::thread},
@@ -279,7 +280,8 @@ impl Client<'_> {
     pub fn query(&mut self) {
         let datacenter = format!("dc{}", self.random.usize(1..=self.datacenters));
         let Ok(answer) = self.api.resolve(&format!("fixed.service.{datacenter}.consul")) else { return };
-        if answer.addresses.is_empty() && answer.code != ResponseCode::ServFail && !answer.is_stale {
+        let is_denied = answer.addresses.is_empty() && answer.code != ResponseCode::ServFail;
+        if is_denied && !Exception::OldStoredReplica.excuses(answer.is_stale) {
             let details = format!("{:?} returned {answer:?} for the service fixed in {datacenter}", self.api);
             self.round.wrong_answers.lock().unwrap().push((datacenter, details));
         }

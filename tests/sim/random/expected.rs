@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 use hickory_proto::op::ResponseCode;
 
 use super::facts::{Facts, Reach};
-use crate::api::Answer;
+use crate::{api::Answer, exceptions::Exception};
 
 /// Checks the answer of an agent for the service `web` of a datacenter. The rules in `model` say when it may be SERVFAIL.
 pub fn check_answer(facts: &Facts, at: usize, datacenter: &str, answer: &Answer) -> Result<(), String> {
@@ -14,19 +14,28 @@ pub fn check_answer(facts: &Facts, at: usize, datacenter: &str, answer: &Answer)
     let living: BTreeSet<Ipv4Addr> = serving.map(|host| host.address).collect();
     let is_unsteady =
         |address: &Ipv4Addr| facts.hosts.iter().any(|host| host.may_exit && host.address == *address);
-    let is_true = answer.addresses.symmetric_difference(&living).all(is_unsteady) && !answer.is_stale;
+    let is_true = answer.addresses == living && !answer.is_stale;
     let is_marked = answer.is_stale || answer.code == ResponseCode::ServFail;
-    // The catalog lacks the failed check of a member that cannot write.
-    let is_unwritten = |host: &usize| !facts.hosts[*host].serves && facts.reach(*host) != Reach::Full;
-    let (is_right, expected) = match facts.reach_of(at, datacenter) {
+    let reach = facts.reach_of(at, datacenter);
+    let (is_right, expected) = match reach {
         Reach::None => (is_marked, "a stale response".into()),
-        _ if members.iter().any(is_unwritten) || !facts.can_store(datacenter) => return Ok(()),
         Reach::Full => (is_true, format!("{living:?}")),
         Reach::Partial => (is_true || is_marked, format!("{living:?} or a stale response")),
     };
     if is_right {
-        Ok(())
-    } else {
-        Err(format!("it returns {answer:?} for {datacenter}, expected {expected}"))
+        return Ok(());
     }
+    let differs_by_exits =
+        answer.addresses.symmetric_difference(&living).all(is_unsteady) && !answer.is_stale;
+    // The catalog lacks the failed check of a member that cannot write.
+    let is_unwritten = |host: &usize| !facts.hosts[*host].serves && facts.reach(*host) != Reach::Full;
+    let excuse = Exception::first([
+        (differs_by_exits, Exception::ExitAfterFailedSync),
+        (!facts.can_store(datacenter), Exception::LeaderCannotStore),
+        (members.iter().any(is_unwritten), Exception::UnwrittenFailure),
+    ]);
+    let excuse = excuse.filter(|_| reach != Reach::None);
+    excuse
+        .map(Exception::count)
+        .ok_or_else(|| format!("it returns {answer:?} for {datacenter}, expected {expected}"))
 }

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::facts::Facts;
 use crate::{
+    exceptions::Exception,
     simulator::{program::OPERATOR, tcp::Listener},
     world::{PRIMARY, World},
 };
@@ -48,9 +49,12 @@ impl External {
         let facts = Facts::of(world);
         let mut running = facts.servers(PRIMARY).map(|at| &facts.hosts[at]).filter(|host| host.responds);
         let are_able = running.all(|host| host.is_well() && !host.is_disk_full);
-        let Some(at) = facts.agents(PRIMARY).find(|at| are_able && facts.can_write(*at, PRIMARY)) else {
+        let Some(at) = facts.agents(PRIMARY).find(|at| facts.can_write(*at, PRIMARY)) else {
             return;
         };
+        if Exception::ProbesOfSickServer.excuses(!are_able) {
+            return;
+        }
         register(world, at, STEADY);
         self.changing = self.changing.take().is_none().then(|| listen(CHANGING));
         wait_for_status(world, at, CHANGING, if self.changing.is_some() { "passing" } else { "critical" });
@@ -60,7 +64,7 @@ impl External {
     pub fn check_steady(&self, world: &mut World, may_be_restored: bool) {
         let record = wait_for_status(world, 0, STEADY, "passing");
         assert!(
-            may_be_restored || record == self.first_record,
+            record == self.first_record || Exception::CatalogGoesBack.excuses(may_be_restored),
             "the check of a healthy host without an agent was written: {record}, at first {}",
             self.first_record
         );

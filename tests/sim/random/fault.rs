@@ -6,7 +6,7 @@ use fastrand::Rng;
 use serde_json::json;
 
 use super::{
-    model::Exception,
+    model::Suspension,
     storm::{self, lose_power},
     tokens::{TokenFault, User},
 };
@@ -93,8 +93,8 @@ impl Fault {
     }
 
     /// Returns the rules for answers that do not hold during this fault.
-    pub fn exceptions(&self, world: &World) -> Vec<Exception> {
-        let mut exceptions = Vec::from_iter(self.loses_writes(world).map(Exception::CatalogGoesBack));
+    pub fn suspensions(&self, world: &World) -> Vec<Suspension> {
+        let mut suspensions = Vec::from_iter(self.loses_writes(world).map(Suspension::CatalogGoesBack));
         let without_replicas = match self {
             Fault::Wipe(hosts) => hosts.clone(),
             Fault::Lose(at) | Fault::Foreign(at) => vec![*at],
@@ -102,14 +102,14 @@ impl Fault {
             Fault::NeverReached(servers) => world.others(&world.agents(&world.hosts[servers[0]].datacenter)),
             _ => Vec::new(),
         };
-        exceptions.extend(without_replicas.into_iter().map(Exception::LosesReplicas));
-        exceptions.extend(match self {
-            Fault::RollBack(hosts) if hosts.len() == 1 => Some(Exception::HasOlderData(hosts[0])),
-            Fault::Foreign(at) => Some(Exception::IsForeign(*at)),
-            Fault::Token(TokenFault { user: User::Agent(at), .. }) => Some(Exception::LacksRights(*at)),
+        suspensions.extend(without_replicas.into_iter().map(Suspension::LosesReplicas));
+        suspensions.extend(match self {
+            Fault::RollBack(hosts) if hosts.len() == 1 => Some(Suspension::HasOlderData(hosts[0])),
+            Fault::Foreign(at) => Some(Suspension::IsForeign(*at)),
+            Fault::Token(TokenFault { user: User::Agent(at), .. }) => Some(Suspension::LacksRights(*at)),
             _ => None,
         });
-        exceptions
+        suspensions
     }
 
     /// Returns whether the fault is a state that lasts until its end. Other faults are events.

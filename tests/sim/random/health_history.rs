@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::fault::Fault;
-use crate::world::World;
+use crate::{exceptions::Exception, world::World};
 use lictor_api::http::{EventList, HistoryEvent};
 
 /// Two servers may record the same change this many milliseconds apart.
@@ -34,8 +34,10 @@ pub fn check_histories(world: &mut World, faults: &[Fault]) {
                 let list = api.get("/v1/health/history?stale&local&limit=5000")?;
                 histories.push((name, serde_json::from_value::<EventList>(list).unwrap()));
             }
-            for (name, history) in histories.iter().filter(|_| is_comparable) {
-                if let Some(event) = histories.iter().find_map(|(_, other)| find_missing(history, other)) {
+            for (name, history) in &histories {
+                if let Some(event) = histories.iter().find_map(|(_, other)| find_missing(history, other))
+                    && !Exception::IncomparableHistories.excuses(!is_comparable)
+                {
                     return Err(format!("{name} lacks {event:?}, and has the gaps {:?}", history.gaps));
                 }
             }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use super::facts::{Facts, Reach, Role};
-use crate::api::Answer;
+use crate::{api::Answer, exceptions::Exception};
 
 /// Returns whether an agent may lack a replica of a datacenter. A client agent has none of another datacenter if its token
 /// differs from that of its servers.
@@ -14,13 +14,6 @@ pub fn asks_servers(facts: &Facts, at: usize, datacenter: &str) -> bool {
 /// Returns whether an answer has a dead instance, or lacks a healthy one. A healthy one that the leader does not reach
 /// may be missing: gossip cannot tell it from a dead one, and the status then says that it has failed.
 pub fn is_wrong(facts: &Facts, at: usize, datacenter: &str, answer: &Answer) -> bool {
-    // The status of an agent covers only its own datacenter, and its contact with the others.
-    if facts.hosts[at].datacenter != datacenter
-        && facts.reach_of(at, datacenter) != Reach::None
-        && !answer.is_stale
-    {
-        return false;
-    }
     let healthy: Vec<usize> =
         facts.agents(datacenter).filter(|host| facts.hosts[*host].is_healthy()).collect();
     let is_dead = |address: &Ipv4Addr| !healthy.iter().any(|host| facts.hosts[*host].address == *address);
@@ -32,9 +25,14 @@ pub fn is_wrong(facts: &Facts, at: usize, datacenter: &str, answer: &Answer) -> 
     answer.addresses.iter().any(is_dead) || healthy.iter().any(is_missing)
 }
 
-/// Returns whether the servers can store changes of health. A voter in `failed` may have lost its vote, so all others
+/// Returns why the servers may be unable to store health. A voter in `failed` may have lost its vote, so all others
 /// are needed then. A voter in `missed` that has returned may still lack its vote, while one that is away keeps its own.
-pub fn can_store(facts: &Facts, datacenter: &str, failed: &[usize], missed: &BTreeSet<usize>) -> bool {
+pub fn store_obstacle(
+    facts: &Facts,
+    datacenter: &str,
+    failed: &[usize],
+    missed: &BTreeSet<usize>,
+) -> Option<Exception> {
     let voters = facts.agents(datacenter).filter(|at| facts.hosts[*at].role == Role::Voter);
     let (able, unable): (Vec<usize>, Vec<usize>) =
         voters.partition(|at| facts.hosts[*at].is_well() && facts.reach(*at) == Reach::Full);
@@ -42,7 +40,10 @@ pub fn can_store(facts: &Facts, datacenter: &str, failed: &[usize], missed: &BTr
     let has_all_others = !able.iter().chain(&unable).any(is_failed) || unable.iter().all(is_failed);
     let certain = able.iter().filter(|at| !missed.contains(at)).count();
     let has_certain_majority = certain == able.len() || unable.is_empty() || certain > unable.len();
-    facts.can_store(datacenter) && has_all_others && has_certain_majority
+    Exception::first([
+        (!facts.can_store(datacenter), Exception::LeaderCannotStore),
+        (!has_all_others || !has_certain_majority, Exception::RemovedVoter),
+    ])
 }
 
 /// Returns whether the gossip that an agent relies on reaches a host reliably, so that it must not report a failure.
@@ -76,22 +77,26 @@ pub fn hears_false_failure(facts: &Facts, at: usize, host: usize) -> bool {
     })
 }
 
-/// Returns whether an agent learns without the servers that an instance is dead. Gossip has only its own datacenter.
-pub fn gossip_shows_death(facts: &Facts, at: usize, host: usize, has_agent: bool, can_store: bool) -> bool {
+/// Returns what keeps an agent from learning without the servers that an instance is dead.
+pub fn gossip_obstacle(
+    facts: &Facts,
+    at: usize,
+    host: usize,
+    has_agent: bool,
+    store_obstacle: Option<Exception>,
+) -> Option<Exception> {
     let agent = &facts.hosts[at];
-    if agent.datacenter != facts.hosts[host].datacenter || !agent.responds || agent.has_poor_network {
-        return false;
-    }
-    match has_agent {
-        // An agent reports its failed checks only while it reaches no leader.
-        true => {
-            facts.reach(host) == Reach::None
-                && facts.has_gossip(at, host)
-                && facts.hosts[host].has_good_network()
-        }
-        // An agent that hears a leader believes its catalog, so the leader must be able to store the failure.
-        false => facts.reach(at) == Reach::None || can_store,
-    }
+    let hears_report = facts.has_gossip(at, host) && facts.hosts[host].has_good_network();
+    let obstacle = Exception::first([
+        (agent.datacenter != facts.hosts[host].datacenter, Exception::NoWorkingServers),
+        (
+            !agent.responds || agent.has_poor_network || has_agent && !hears_report,
+            Exception::UnreliableGossip,
+        ),
+        (has_agent && facts.reach(host) != Reach::None, Exception::UnreportedFailure),
+    ]);
+    // An agent that hears a leader believes its catalog, so the leader must be able to store the failure.
+    obstacle.or(store_obstacle.filter(|_| !has_agent && facts.reach(at) != Reach::None))
 }
 
 /// Returns whether a query can pass through any server of both datacenters, and none of them has just come or gone.

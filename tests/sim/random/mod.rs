@@ -17,6 +17,8 @@ mod parents;
 mod policy;
 mod records;
 pub mod rejections;
+mod repeats;
+mod replicas;
 mod reports;
 mod secondary;
 mod services;

@@ -1,9 +1,10 @@
-//! The rules for each answer to a query for `web`, with all their exceptions. They have no I/O.
+//! The rules for each answer to a query for `web`. They have no I/O. An answer that is not the truth must have an
+//! [`Exception`].
 //!
 //! 1. An agent with a replica never fails.
 //! 2. A healthy instance that the agent can reach is not missing.
 //! 3. A dead instance is gone within 30 s wherever the agent can know, and does not come back.
-//! 4. While an answer has been wrong for 30 s, the status of the agent is not green. An [`Exception`] does not suspend
+//! 4. While an answer has been wrong for 30 s, the status of the agent is not green. A [`Suspension`] does not affect
 //!    this rule; `is_wrong` says which answers count.
 
 use std::{
@@ -16,10 +17,10 @@ use hickory_proto::op::ResponseCode;
 use super::{
     facts::{Facts, Reach, Role},
     knowledge::{
-        asks_servers, can_forward, can_store, gossip_shows_death, hears_false_failure, is_wrong, sees,
+        asks_servers, can_forward, gossip_obstacle, hears_false_failure, is_wrong, sees, store_obstacle,
     },
 };
-use crate::api::Answer;
+use crate::{api::Answer, exceptions::Exception};
 
 /// The milliseconds that a change may take to reach an answer, and a wrong answer to reach the status.
 pub const LIMIT: u64 = 30_000;
@@ -34,7 +35,7 @@ const RUMOR: u64 = 2000;
 
 /// A fault for which some rules do not hold. The numbers are hosts.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Exception {
+pub enum Suspension {
     /// The catalog of this datacenter goes back to an earlier state, as an operator has ordered.
     CatalogGoesBack(String),
     /// This agent starts without its replicas, so it has nothing to answer from.
@@ -45,6 +46,8 @@ pub enum Exception {
     LacksRights(usize),
     /// This server belongs to another datacenter of the same name. Neither its answers nor its instance count.
     IsForeign(usize),
+    /// The servers replace the gossip keys, and do not wait for a host that cannot follow.
+    KeysChange,
 }
 
 #[derive(Debug, PartialEq)]
@@ -56,7 +59,7 @@ pub enum Violation {
 }
 
 pub struct Model {
-    pub exceptions: Vec<Exception>,
+    pub suspensions: Vec<Suspension>,
     facts: Facts,
     now: u64,
     /// The view of each agent for each datacenter.
@@ -84,6 +87,8 @@ struct View {
     lagged_at: Option<u64>,
     /// Since when its answers are wrong, and the last of them.
     wrong: Option<(u64, String)>,
+    /// Since when its answers for another datacenter are wrong without a mark.
+    unnoticed_since: Option<u64>,
     instances: BTreeMap<Ipv4Addr, Instance>,
 }
 
@@ -96,11 +101,15 @@ struct Instance {
     may_be_unsaved: bool,
     /// Since when the servers can bring a change of the instance to the agent.
     connected_since: Option<u64>,
-    /// Whether the agent must answer with it.
-    is_owed: bool,
+    /// Why it may be missing. `None` if the agent must answer with it.
+    missing_excuse: Option<Exception>,
     dead_since: Option<u64>,
     /// Since when the agent can know that it is dead.
     knowable_since: Option<u64>,
+    /// What has last kept the agent from knowing that it is dead.
+    dead_excuse: Option<Exception>,
+    /// Why it may come back, although the agent has left it out since its death.
+    return_excuse: Option<Exception>,
     is_gone: bool,
     /// Whether the host has restarted, and has had no gossip with the agent since. Another member can then pass that start
     /// on as news, even after the host has died again.
@@ -121,12 +130,12 @@ struct Instance {
 /// The situation of an agent towards one datacenter.
 struct Observer {
     at: usize,
-    /// Whether the servers there can store changes of health.
-    can_store: bool,
-    /// Whether these changes also reach the agent.
+    /// Why the servers there may be unable to store changes of health.
+    store_obstacle: Option<Exception>,
+    /// Whether they can, and these changes reach the agent.
     is_connected: bool,
-    /// Whether an exception suspends the rules 2 and 3.
-    is_blind: bool,
+    /// What suspends the rules 2 and 3.
+    blindness: Option<Exception>,
 }
 
 impl Model {
@@ -138,14 +147,12 @@ impl Model {
                 let view = views.entry((at, of_host.datacenter.clone())).or_default();
                 view.has_answered = true;
                 let may_be_unsaved = !facts.servers(&of_host.datacenter).any(|server| server == at);
-                view.instances.insert(
-                    of_host.address,
-                    Instance { host, may_be_unsaved, is_owed: true, ..Instance::default() },
-                );
+                view.instances
+                    .insert(of_host.address, Instance { host, may_be_unsaved, ..Instance::default() });
             }
         }
         Model {
-            exceptions: Vec::new(),
+            suspensions: Vec::new(),
             starts: vec![0; facts.hosts.len()],
             facts,
             now,
@@ -164,7 +171,7 @@ impl Model {
     /// Follows the state of the world.
     pub fn observe(&mut self, now: u64, mut facts: Facts) {
         for (at, host) in facts.hosts.iter_mut().enumerate() {
-            host.responds &= !self.exceptions.contains(&Exception::IsForeign(at));
+            host.responds &= !self.suspensions.contains(&Suspension::IsForeign(at));
         }
         self.follow_failed_hosts(now, &facts);
         self.uninformed.retain(|at| facts.hosts[*at].is_hampered);
@@ -186,7 +193,8 @@ impl Model {
                 self.failed.insert(at, None);
                 self.missed.insert(at);
             } else if let Some(since) = self.failed.get_mut(&at) {
-                let can_store = can_store(facts, &host.datacenter, &self.failed_before, &self.missed);
+                let can_store =
+                    store_obstacle(facts, &host.datacenter, &self.failed_before, &self.missed).is_none();
                 follow(since, now, is_seen && can_store && facts.reach(at) == Reach::Full);
             }
         }
@@ -197,9 +205,11 @@ impl Model {
     fn follow_view(&self, view: &mut View, at: usize, datacenter: &str, before: &Facts) {
         let facts = &self.facts;
         for host in facts.agents(datacenter) {
-            view.instances
-                .entry(facts.hosts[host].address)
-                .or_insert(Instance { host, ..Instance::default() });
+            view.instances.entry(facts.hosts[host].address).or_insert(Instance {
+                host,
+                missing_excuse: Some(Exception::ChangeOnItsWay),
+                ..Instance::default()
+            });
         }
         if !can_forward(before, facts, at, datacenter) {
             view.lacked_server_at = Some(self.now);
@@ -210,13 +220,15 @@ impl Model {
             view.lagged_at = Some(self.now);
         }
         view.wrong.take_if(|_| !facts.hosts[at].responds);
-        let can_store = can_store(facts, datacenter, &self.failed_before, &self.missed);
+        let store_obstacle = store_obstacle(facts, datacenter, &self.failed_before, &self.missed);
         let observer = Observer {
             at,
-            can_store,
-            is_connected: can_store && facts.reach_of(at, datacenter) == Reach::Full,
-            is_blind: self.has(Exception::CatalogGoesBack(datacenter.into()))
-                || self.has(Exception::LacksRights(at)),
+            store_obstacle,
+            is_connected: store_obstacle.is_none() && facts.reach_of(at, datacenter) == Reach::Full,
+            blindness: Exception::first([
+                (self.has(Suspension::CatalogGoesBack(datacenter.into())), Exception::CatalogGoesBack),
+                (self.has(Suspension::LacksRights(at)), Exception::LacksRights),
+            ]),
         };
         let has_returned = |other: &usize| facts.has_gossip(at, *other) && !before.has_gossip(at, *other);
         let returned = Vec::from_iter(facts.agents(datacenter).filter(has_returned));
@@ -230,7 +242,9 @@ impl Model {
 
     fn follow_instance(&self, instance: &mut Instance, address: Ipv4Addr, observer: &Observer) {
         let (facts, now, at, host) = (&self.facts, self.now, observer.at, instance.host);
-        let is_judged = !observer.is_blind && !self.has(Exception::IsForeign(host));
+        let blindness =
+            observer.blindness.or(self.has(Suspension::IsForeign(host)).then_some(Exception::IsForeign));
+        let is_judged = blindness.is_none();
         let has_agent = facts.hosts[host].address == address && facts.hosts[host].responds;
         let is_healthy = has_agent && facts.hosts[host].serves;
         let is_neighbour = facts.hosts[at].datacenter == facts.hosts[host].datacenter;
@@ -242,14 +256,17 @@ impl Model {
         // The catalog has what the leader sees, also if this agent sees more.
         let hears_failure =
             self.failed.contains_key(&host) && facts.may_hear(at, &facts.hosts[host].datacenter);
-        let is_undisturbed = is_judged
-            && is_healthy
-            && sees(facts, at, host)
-            && !hears_failure
-            && !hears_false_failure(facts, at, host);
-        follow(&mut instance.undisturbed_since, now, is_undisturbed);
-        instance.may_be_unsaved |= !is_undisturbed;
-        instance.is_owed &= is_undisturbed;
+        let disturbance = blindness.or(Exception::first([
+            (!is_healthy, Exception::ChangeOnItsWay),
+            (facts.hosts[host].may_be_exiting(), Exception::ExitAfterFailedSync),
+            (!sees(facts, at, host) || hears_false_failure(facts, at, host), Exception::UnreliableGossip),
+            (hears_failure && self.missed.contains(&host), Exception::LeaderSeesFailure),
+            (hears_failure, Exception::CheckStartsCritical),
+            (self.may_miss_key(host) || is_neighbour && self.may_miss_key(at), Exception::HostMissesNewKey),
+        ]));
+        follow(&mut instance.undisturbed_since, now, disturbance.is_none());
+        instance.may_be_unsaved |= disturbance.is_some();
+        instance.missing_excuse = disturbance.or(instance.missing_excuse);
 
         let is_connected = observer.is_connected && (!has_agent || facts.reach(host) == Reach::Full);
         follow(&mut instance.connected_since, now, is_connected);
@@ -257,15 +274,22 @@ impl Model {
         let follows_leader = facts.hosts[at].responds && facts.reach(at) == Reach::Full;
         instance.may_lack_write |= has_agent && facts.reach(host) != Reach::None && !follows_leader;
         instance.may_lack_write &= !facts.hosts[host].serves && !instance.is_gone;
-        let is_in_gossip = gossip_shows_death(facts, at, host, has_agent, observer.can_store)
-            && !self.uninformed.contains(&at)
-            && !(has_agent && instance.may_lack_write)
-            && (has_agent || self.has_witness(at, instance));
-        // An agent without rights cannot write the failure of its instance.
-        let is_denied = has_agent && self.has(Exception::LacksRights(host));
-        let is_knowable = (is_connected || is_in_gossip) && !is_denied;
+        let obstacle = if has_agent && self.has(Suspension::LacksRights(host)) {
+            Some(Exception::UnreportedFailure)
+        } else if is_connected {
+            None
+        } else if !is_neighbour && observer.is_connected {
+            Some(Exception::UnwrittenFailure)
+        } else {
+            gossip_obstacle(facts, at, host, has_agent, observer.store_obstacle).or(Exception::first([
+                (!has_agent && !self.has_witness(at, instance), Exception::NoWitness),
+                (self.uninformed.contains(&at), Exception::JoinNeedsTcp),
+                (has_agent && instance.may_lack_write, Exception::UnreportedFailure),
+            ]))
+        };
         follow(&mut instance.dead_since, now, is_judged && !is_healthy);
-        follow(&mut instance.knowable_since, now, is_judged && !is_healthy && is_knowable);
+        follow(&mut instance.knowable_since, now, is_judged && !is_healthy && obstacle.is_none());
+        instance.dead_excuse = blindness.or(obstacle).or(instance.dead_excuse).filter(|_| !is_healthy);
 
         let is_hidden =
             facts.hosts[host].is_frozen || has_agent && is_neighbour && !facts.has_gossip(at, host);
@@ -273,7 +297,8 @@ impl Model {
         // An agent that has started after the death may forget it when it loses contact with the others.
         let has_seen_death = instance.dead_since.is_some_and(|death| self.starts[at] < death)
             && !(has_agent && instance.was_hidden);
-        instance.is_gone &= instance.dead_since.is_some() && (has_seen_death || is_knowable);
+        instance.is_gone &= instance.dead_since.is_some() && (has_seen_death || obstacle.is_none());
+        instance.return_excuse.take_if(|_| is_healthy);
     }
 
     /// Returns whether gossip can show an agent that a host is dead. It learns that only from members that ran before.
@@ -288,14 +313,22 @@ impl Model {
         is_reliable(at) && reached.iter().any(|other| *other != at) && reached.iter().any(has_met)
     }
 
-    fn has(&self, exception: Exception) -> bool {
-        self.exceptions.contains(&exception)
+    /// Returns whether the gossip keys may change while an agent cannot fetch or save them.
+    fn may_miss_key(&self, at: usize) -> bool {
+        let host = &self.facts.hosts[at];
+        self.has(Suspension::KeysChange)
+            && !self.facts.majority(&host.datacenter).is_empty()
+            && (!host.is_well() || self.facts.reach(at) == Reach::None)
+    }
+
+    fn has(&self, suspension: Suspension) -> bool {
+        self.suspensions.contains(&suspension)
     }
 
     /// Notes that the agent of a host has started again.
     pub fn restart(&mut self, at: usize) {
-        let loses_replicas = self.exceptions.contains(&Exception::LosesReplicas(at));
-        let has_older_data = self.exceptions.contains(&Exception::HasOlderData(at));
+        let loses_replicas = self.suspensions.contains(&Suspension::LosesReplicas(at));
+        let has_older_data = self.suspensions.contains(&Suspension::HasOlderData(at));
         // Its checks are critical until their first result.
         self.failed.insert(at, None);
         self.starts[at] = self.now;
@@ -308,6 +341,7 @@ impl Model {
             *instance = Instance {
                 host: at,
                 may_be_unsaved: true,
+                missing_excuse: Some(Exception::CheckStartsCritical),
                 has_unseen_start: true,
                 may_lack_write: instance.may_lack_write,
                 cut_off_at: instance.cut_off_at,
@@ -320,10 +354,16 @@ impl Model {
             (view.wrong, view.lacked_server_at) = (None, Some(self.now));
             for instance in view.instances.values_mut() {
                 // Its data on disk may lack the last changes, and its gossip starts from nothing.
-                instance.is_owed &= !instance.may_be_unsaved && !loses_replicas && !has_older_data;
+                instance.missing_excuse = instance.missing_excuse.or(Exception::first([
+                    (loses_replicas, Exception::LosesReplicas),
+                    (has_older_data, Exception::HasOlderData),
+                    (instance.may_be_unsaved, Exception::OldStoredReplica),
+                ]));
+                instance.dead_excuse = Some(Exception::OldStoredReplica);
                 (instance.connected_since, instance.knowable_since, instance.is_gone) = (None, None, false);
                 if doubted.contains(&instance.host) {
-                    (instance.undisturbed_since, instance.is_owed) = (None, false);
+                    instance.undisturbed_since = None;
+                    instance.missing_excuse = Some(Exception::OutdatedGossip);
                 }
             }
         }
@@ -360,7 +400,16 @@ impl Model {
         let view = self.views.get_mut(&(at, datacenter.into())).expect("the datacenter exists");
         let usable =
             answer.filter(|answer| matches!(answer.code, ResponseCode::NoError | ResponseCode::NXDomain));
-        view.wrong = usable.is_none_or(|answer| is_wrong(facts, at, datacenter, answer)).then(|| {
+        let is_wrong = usable.is_none_or(|answer| is_wrong(facts, at, datacenter, answer));
+        let is_unnoticed = is_wrong
+            && usable.is_some_and(|answer| !answer.is_stale)
+            && facts.hosts[at].datacenter != datacenter
+            && facts.reach_of(at, datacenter) != Reach::None;
+        follow(&mut view.unnoticed_since, now, is_unnoticed);
+        if has_lasted(view.unnoticed_since, now, LIMIT) {
+            Exception::StatusMissesOtherDatacenter.count();
+        }
+        view.wrong = (is_wrong && !is_unnoticed).then(|| {
             (
                 view.wrong.as_ref().map_or(now, |(since, _)| *since),
                 format!("it returns {answer:?} for {datacenter}"),
@@ -368,10 +417,12 @@ impl Model {
         });
         let has_responded = answer.is_some();
         let Some(answer) = usable else {
-            let has_replica = self.has_replica(at, datacenter, has_responded);
-            return if has_replica { Err(Violation::Fails) } else { Ok(()) };
+            return self
+                .failure_excuse(at, datacenter, has_responded)
+                .map(Exception::count)
+                .ok_or(Violation::Fails);
         };
-        view.has_answered |= !answer.is_stale && !self.exceptions.contains(&Exception::LosesReplicas(at));
+        view.has_answered |= !answer.is_stale && !self.suspensions.contains(&Suspension::LosesReplicas(at));
 
         // A stale answer keeps all failed hosts if no other would remain, because its agent may be the one that is cut off.
         let has_living = answer.addresses.iter().filter_map(|it| Some((it, view.instances.get(it)?))).any(
@@ -388,40 +439,42 @@ impl Model {
         // An agent without a replica passes on the response of any server, also of one that has just returned with old data.
         let lacks_server = view.lacked_server_at.is_some_and(|time| now < time + SERVER_CHANGE);
         let may_be_older = answer.is_stale && asks_servers(facts, at, datacenter) && lacks_server;
-        let has_lasted = |since: Option<u64>, time: u64| since.is_some_and(|since| since + time <= now);
+        let mut excuses = Vec::new();
         for (address, instance) in &mut view.instances {
             let is_present = answer.addresses.contains(address);
-            // An instance that has left the catalog returns only through the servers.
-            instance.is_owed |= has_lasted(instance.undisturbed_since, LIMIT)
-                && (is_present || has_lasted(instance.connected_since, LIMIT));
-            let may_lack_news = instance.has_unseen_start || instance.was_hidden;
-            let since = if may_lack_news { instance.knowable_since } else { instance.dead_since };
-            instance.is_gone |= !is_present && !may_be_forwarded && has_lasted(since, LAST_RETURN);
-            let is_rumored = answer.is_stale && instance.rumored_at.is_some_and(|time| now < time + RUMOR);
-            match is_present {
-                false if instance.is_owed && !is_rumored => return Err(Violation::Misses(*address)),
-                true if is_last_resort => (instance.knowable_since, instance.is_gone) = (None, false),
-                true if instance.is_gone && !may_be_older => return Err(Violation::BringsBack(*address)),
-                true if has_lasted(instance.knowable_since, LIMIT) => {
-                    return Err(Violation::KeepsDead(*address));
-                }
-                _ => {}
+            instance.follow_answer(now, is_present, may_be_forwarded);
+            let host = &facts.hosts[instance.host];
+            if is_present == (host.address == *address && host.is_healthy()) {
+                continue;
             }
+            excuses.push(if !is_present {
+                instance.excuse_absence(now, answer.is_stale).ok_or(Violation::Misses(*address))?
+            } else if is_last_resort {
+                instance.knowable_since = None;
+                instance.is_gone = false;
+                *instance.dead_excuse.insert(Exception::LastResort)
+            } else {
+                instance.excuse_presence(now, *address, may_be_older)?
+            });
         }
+        // An answer counts once for each exception that it needs.
+        BTreeSet::from_iter(excuses).into_iter().for_each(Exception::count);
         Ok(())
     }
 
-    /// Returns whether rule 1 applies to an agent that has failed to answer.
-    fn has_replica(&self, at: usize, datacenter: &str, has_responded: bool) -> bool {
+    /// Returns why rule 1 does not apply to an agent that has failed to answer.
+    fn failure_excuse(&self, at: usize, datacenter: &str, has_responded: bool) -> Option<Exception> {
         let (view, host) = (&self.views[&(at, datacenter.into())], &self.facts.hosts[at]);
         let lacks_server = view.lacked_server_at.is_some_and(|time| self.now < time + SERVER_CHANGE);
         let servers_lose_replicas =
-            self.facts.servers(&host.datacenter).any(|server| self.has(Exception::LosesReplicas(server)));
-        let is_exiting = host.may_be_exiting() && !has_responded;
-        view.has_answered
-            && !is_exiting
-            && !(asks_servers(&self.facts, at, datacenter) && (lacks_server || servers_lose_replicas))
-            && !self.has(Exception::LacksRights(at))
+            self.facts.servers(&host.datacenter).any(|server| self.has(Suspension::LosesReplicas(server)));
+        let cannot_ask = asks_servers(&self.facts, at, datacenter) && (lacks_server || servers_lose_replicas);
+        Exception::first([
+            (!view.has_answered, Exception::LosesReplicas),
+            (self.has(Suspension::LacksRights(at)), Exception::LacksRights),
+            (host.may_be_exiting() && !has_responded, Exception::ExitAfterFailedSync),
+            (cannot_ask, Exception::ClientLosesOtherDatacenter),
+        ])
     }
 
     /// Returns an answer of an agent that has been wrong for 30 s, so that rule 4 applies.
@@ -430,6 +483,60 @@ impl Model {
             self.views.iter().filter(|((agent, _), _)| *agent == at).flat_map(|(_, view)| &view.wrong);
         wrong.find(|(since, _)| since + LIMIT <= self.now).map(|(_, answer)| answer.as_str())
     }
+}
+
+impl Instance {
+    /// Notes what an answer shows of the agent's knowledge.
+    fn follow_answer(&mut self, now: u64, is_present: bool, may_be_forwarded: bool) {
+        // An instance that has left the catalog returns only through the servers.
+        if has_lasted(self.undisturbed_since, now, LIMIT) {
+            if is_present || has_lasted(self.connected_since, now, LIMIT) {
+                self.missing_excuse = None;
+            } else if self.missing_excuse.is_some_and(|excuse| excuse != Exception::OldStoredReplica) {
+                self.missing_excuse = Some(Exception::NoWorkingServers);
+            }
+        }
+        if !is_present && has_lasted(self.dead_since, now, LAST_RETURN) {
+            let lacks_news = !has_lasted(self.knowable_since, now, LAST_RETURN);
+            self.return_excuse = Exception::first([
+                (lacks_news && self.has_unseen_start, Exception::OutdatedGossip),
+                (lacks_news && self.was_hidden, Exception::UnreportedFailure),
+                (may_be_forwarded, Exception::LaggingServerGoesBack),
+            ]);
+            self.is_gone |= self.return_excuse.is_none();
+        }
+    }
+
+    /// Returns why an answer may lack this healthy instance.
+    fn excuse_absence(&self, now: u64, is_stale: bool) -> Option<Exception> {
+        let is_rumored = is_stale && self.rumored_at.is_some_and(|time| now < time + RUMOR);
+        self.missing_excuse.or(is_rumored.then_some(Exception::OutdatedGossip))
+    }
+
+    /// Returns why an answer may have this dead instance.
+    fn excuse_presence(
+        &self,
+        now: u64,
+        address: Ipv4Addr,
+        may_be_older: bool,
+    ) -> Result<Exception, Violation> {
+        if self.is_gone && !may_be_older {
+            return Err(Violation::BringsBack(address));
+        }
+        if has_lasted(self.knowable_since, now, LIMIT) {
+            return Err(Violation::KeepsDead(address));
+        }
+        if self.is_gone {
+            return Ok(Exception::ClientLosesOtherDatacenter);
+        }
+        let is_recent = self.dead_since.is_some_and(|death| now < death + LIMIT);
+        let obstacle = self.dead_excuse.filter(|_| !is_recent);
+        Ok(self.return_excuse.or(obstacle).unwrap_or(Exception::ChangeOnItsWay))
+    }
+}
+
+fn has_lasted(since: Option<u64>, now: u64, time: u64) -> bool {
+    since.is_some_and(|since| since + time <= now)
 }
 
 /// Updates the time since which a condition holds.

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{clients::Kept, watch::Watch};
 use crate::{
+    exceptions::Exception,
     support::{run, security::ROOT},
     world::{Host, World},
 };
@@ -55,8 +56,10 @@ pub fn check_audit_logs(world: &mut World, watch: &Watch, kept: &[Kept]) {
         }
         let was_calm =
             |write: &Kept| watch.was_calm(write.time.saturating_sub(LINE_DELAY), write.time + LINE_DELAY);
-        let mut keys = kept.iter().filter(|write| write.list.starts_with("/v1/kv") && was_calm(write));
-        keys.find(|write| !written.contains(&format!("{}\"", write.name)))
+        let keys = kept.iter().filter(|write| write.list.starts_with("/v1/kv"));
+        let mut missing = keys.filter(|write| !written.contains(&format!("{}\"", write.name)));
+        missing
+            .find(|write| !Exception::AuditLineNearCrash.excuses(!was_calm(write)))
             .map_or(Ok(()), |it| Err(it.name.clone()))
     });
 }

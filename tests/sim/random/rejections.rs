@@ -8,11 +8,11 @@ use super::{
     chores::Chore,
     clients::{Client, Kept, Round},
     followers::{Kind, check_followers},
-    model::Exception,
+    model::Suspension,
     parents::check_parents_of,
     policy,
     records::{check_audit_logs, check_backups},
-    reports, services,
+    repeats, replicas, reports, services,
     setup::Setup,
     sizes::Sizes,
     states::check_states,
@@ -60,12 +60,12 @@ const CASES: &[Case] = &[
     }),
     ("but not all of", |trial| policy::check_in_fault(trial.world)),
     ("is green, but for 30 s", |trial| {
-        trial.watch.set_exceptions(vec![Exception::CatalogGoesBack(PRIMARY.into())]);
+        trial.watch.set_suspensions(vec![Suspension::CatalogGoesBack(PRIMARY.into())]);
         stop_instance_unnoticed(trial.world);
         sleep(40);
     }),
     ("has exited by itself", |trial| {
-        trial.watch.set_exceptions(vec![Exception::CatalogGoesBack(PRIMARY.into())]);
+        trial.watch.set_suspensions(vec![Suspension::CatalogGoesBack(PRIMARY.into())]);
         trial.world.api(CLIENT).put("/v1/agent/leave", "").unwrap();
         sleep(20);
     }),
@@ -186,6 +186,27 @@ const CASES: &[Case] = &[
             sleep(1);
             client.query();
         })
+    }),
+    ("was executed twice", |trial| {
+        for _ in 0..2 {
+            trial.world.api(0).put("/v1/session/create", r#"{"Name": "once"}"#).unwrap();
+        }
+        repeats::check_executed_once(trial.world);
+    }),
+    ("waiting for current replicas", |trial| {
+        trial.world.hosts[CLIENT].config += "\nlictor { replica { bytes_max = 0 } }";
+        trial.watch.set_suspensions(vec![Suspension::LosesReplicas(CLIENT)]);
+        trial.world.start(CLIENT);
+        sleep(5);
+        replicas::check_current(trial.world);
+    }),
+    ("waiting for the stored replica", |trial| {
+        trial.watch.set_suspensions(vec![Suspension::LosesReplicas(CLIENT)]);
+        trial.world.cut_off(&[CLIENT]);
+        replicas::check_restart(trial.world, CLIENT, |world, at| {
+            world.wipe(at);
+            world.start(at);
+        });
     }),
 ];
 

@@ -5,13 +5,13 @@ use super::{
     fault::Fault,
     services,
 };
-use crate::{support::system::say, world::World};
+use crate::{exceptions::Exception, support::system::say, world::World};
 
 /// In each datacenter without a majority, stops an instance and starts it again. The agents that are linked to its host
 /// must follow.
 pub fn check_in_outage(world: &mut World, faults: &[Fault]) {
     // A second fault may give a host another name or ID, which the replicas do not know.
-    if faults.len() > 1 {
+    if Exception::ReportsUnderTwoFaults.excuses(faults.len() > 1) {
         return;
     }
     let facts = Facts::of(world);

@@ -9,6 +9,7 @@ use super::{
     parents, records, secondary, services,
 };
 use crate::{
+    exceptions::Exception,
     invited,
     recorded::Recorded,
     world::{Host, PRIMARY, Size, World},
@@ -50,7 +51,7 @@ impl Setup {
         if one_in(4) {
             sizes[0].0 = if one_in(2) { 5 } else { WITH_READ_REPLICA };
         }
-        let is_invited = !one_in(6) && may_be_invited;
+        let is_invited = !one_in(6) && !Exception::InvitedHostLosesIdentity.excuses(!may_be_invited);
         let setup = Setup {
             sizes,
             is_invited,

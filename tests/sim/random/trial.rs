@@ -14,9 +14,9 @@ use super::{
     fault::Fault,
     followers::{Follower, check_followers},
     health_history::check_histories,
-    model::LIMIT,
+    model::{LIMIT, Suspension},
     parents::check_parents,
-    policy, records, reports,
+    policy, records, repeats, replicas, reports,
     secondary::Secondary,
     services,
     setup::Setup,
@@ -27,6 +27,7 @@ use super::{
     watch::Watch,
 };
 use crate::{
+    exceptions::Exception,
     simulator::now,
     support::system::{say, thread},
     world::{PRIMARY, World},
@@ -81,18 +82,24 @@ impl Trial<'_> {
             policy::write_and_check(self.world);
         }
         let sizes = Sizes::read(self.world);
-        if self.setup.changes_key && faults.iter().all(Fault::keeps_data) {
+        let loses_data = !faults.iter().all(Fault::keeps_data);
+        if self.setup.changes_key && !Exception::NewKeysWithLostData.excuses(loses_data) {
             self.chores.push(Chore::key(self.world));
         }
-        // An agent without descriptors cannot fetch a new gossip key, so it counts as failed. `scenarios::gossip_keys` has that case.
+        let mut suspensions = Vec::from_iter(faults.iter().flat_map(|fault| fault.suspensions(self.world)));
         let lacks_descriptors = faults.iter().any(|fault| matches!(fault, Fault::NoDescriptors(_)));
-        if keeps_secrets(self.world, faults) && !lacks_descriptors {
+        if (self.setup.removes_host || self.setup.rotates)
+            && !Exception::NewKeysWithLostData.excuses(!keeps_secrets(self.world, faults))
+            && !Exception::NewKeysWithoutDescriptors.excuses(lacks_descriptors)
+        {
             self.chores.extend(self.setup.removes_host.then(|| Chore::removal(self.world)));
             self.chores.extend(self.setup.rotates.then(|| Chore::rotation(self.world)));
+            suspensions.push(Suspension::KeysChange);
         }
-        // The servers could learn the serial only from a secondary that signs its responses.
         let goes_back = faults.iter().any(|fault| matches!(fault, Fault::RollBack(hosts) if hosts.len() > 1));
-        goes_back.then(|| self.secondary.allow_repeated_serials());
+        if Exception::RepeatedSerials.excuses(goes_back) {
+            self.secondary.allow_repeated_serials();
+        }
         let losing: Vec<String> = faults.iter().filter_map(|fault| fault.loses_writes(self.world)).collect();
         let snapshots: Vec<_> = faults.iter().map(|fault| fault.prepare(self.world)).collect();
 
@@ -114,6 +121,7 @@ impl Trial<'_> {
             let has_writes =
                 |_: &World| (round.kept.lock().unwrap().len() >= 3).then_some(()).ok_or("too few".into());
             self.world.wait("first writes", has_writes);
+            self.watch.set_suspensions(suspensions);
             self.begin_faults(&round, faults, &snapshots, &mut random);
             round.is_resting.store(false, Relaxed);
             self.heal(faults);
@@ -155,13 +163,12 @@ impl Trial<'_> {
         random: &mut Rng,
     ) {
         let world = &mut *self.world;
-        self.watch.set_exceptions(faults.iter().flat_map(|fault| fault.exceptions(world)).collect());
+        repeats::start_writes(world, &mut random.clone());
         // A restore waits for a leader, so it is the last to begin.
         for (fault, snapshot) in faults.iter().zip(snapshots).rev() {
             fault.begin(world, snapshot.as_deref());
         }
-        // In a storm, only the answers are judged.
-        if matches!(faults, [Fault::Storm(_)]) {
+        if Exception::StormJudgesOnlyAnswers.excuses(matches!(faults, [Fault::Storm(_)])) {
             return;
         }
         let end = now() + FAULT_MIN;
@@ -174,18 +181,20 @@ impl Trial<'_> {
         check_writes(world, false);
         check_answers(world, faults);
         reports::check_in_outage(world, faults);
-        if self.setup.has_policy && keeps_secrets(world, faults) {
+        if self.setup.has_policy && !Exception::PolicyWithLostData.excuses(!keeps_secrets(world, faults)) {
             policy::check_in_fault(world);
         }
         self.external.iter_mut().for_each(|external| external.check_change(world));
         // These writes wait for their copies in the secondary datacenter.
-        if !uses_token(faults, User::Replication) {
+        if !Exception::LacksRights.excuses(uses_token(faults, User::Replication)) {
             check_writes(world, true);
         }
         if lasts {
             round.is_resting.store(true, Relaxed);
             world.wait("the end of the faults", |_| if now() >= end { Ok(()) } else { Err(String::new()) });
             check_lasting_faults(world, &Vec::from_iter(faults.iter().flat_map(Fault::dead_hosts).copied()));
+            replicas::check_current(world);
+            replicas::check_stored(world);
         }
     }
 
@@ -201,7 +210,7 @@ impl Trial<'_> {
         check_https(world);
         reports::check_ended(world);
         check_answers(world, &[]);
-        self.watch.set_exceptions(Vec::new());
+        self.watch.set_suspensions(Vec::new());
         check_writes(world, false);
     }
 }
@@ -239,10 +248,11 @@ fn uses_token(faults: &[Fault], user: User) -> bool {
 
 /// Checks what the clients have seen, except in the datacenters that may lose writes. Returns the writes that were kept.
 pub fn check_round(world: &mut World, round: &Round, losing: &[String]) -> Vec<Kept> {
-    let is_spared = |datacenter: &String| !losing.contains(datacenter);
+    let is_spared = |datacenter: &String| !Exception::CatalogGoesBack.excuses(losing.contains(datacenter));
     let kept =
         Vec::from_iter(round.kept.lock().unwrap().drain(..).filter(|write| is_spared(&write.datacenter)));
     check_kept(world, &kept);
+    repeats::check_executed_once(world);
     let wrong_answers = round.wrong_answers.lock().unwrap();
     assert_eq!(wrong_answers.iter().find(|(datacenter, _)| is_spared(datacenter)), None);
     let operations: usize =

@@ -11,11 +11,12 @@ use hickory_proto::{op::Message, rr::RecordType};
 
 use super::{
     facts::{Facts, Place},
-    model::{Exception, Model},
+    model::{Model, Suspension},
     services, verdict,
 };
 use crate::{
     api::Answer,
+    exceptions::Exception,
     simulator::{now, program::Program},
     support::{
         query_with_edns,
@@ -95,8 +96,8 @@ impl Watch {
         watch
     }
 
-    pub fn set_exceptions(&self, exceptions: Vec<Exception>) {
-        self.state().model.exceptions = exceptions;
+    pub fn set_suspensions(&self, suspensions: Vec<Suspension>) {
+        self.state().model.suspensions = suspensions;
     }
 
     /// Returns whether all servers ran and had working disks during this time.
@@ -143,9 +144,8 @@ impl State {
             {
                 let log = known.output.lock().unwrap()[2].clone();
                 let reason = log.lines().rfind(|line| line.contains("[ERROR]")).unwrap_or_default();
-                let has_older_data = self.model.exceptions.contains(&Exception::HasOlderData(at));
-                let may_exit = may_exit(reason) || has_older_data && reason.contains("the log lacks entries");
-                assert!(may_exit, "{} has exited by itself: {reason}", place.name);
+                let has_older_data = self.model.suspensions.contains(&Suspension::HasOlderData(at));
+                assert!(may_exit(reason, has_older_data), "{} has exited by itself: {reason}", place.name);
             }
             let current = program(place);
             let is_new = !Arc::ptr_eq(&current, known);
@@ -228,9 +228,10 @@ fn program(place: &Place) -> Arc<Program> {
     place.machine.agent.lock().unwrap().clone().expect("the host has had an agent")
 }
 
-/// Returns whether an error allows an agent to exit. After a failed sync, nothing says which writes are durable, so a
-/// server must read its files again. And no agent can start without descriptors.
-fn may_exit(error: &str) -> bool {
-    error.contains("Input/output error")
-        || error.contains("Error starting agent") && error.contains("Too many open files")
+/// Returns whether an error allows an agent to exit.
+fn may_exit(error: &str, has_older_data: bool) -> bool {
+    let cannot_start = error.contains("Error starting agent") && error.contains("Too many open files");
+    Exception::ExitAfterFailedSync.excuses(error.contains("Input/output error"))
+        || Exception::NoDescriptors.excuses(cannot_start)
+        || Exception::HasOlderData.excuses(has_older_data && error.contains("the log lacks entries"))
 }

@@ -1,0 +1,144 @@
+//! Every wrong result that the judges accept, and every combination of faults that the seeds leave out.
+//!
+//! A judge accepts a wrong result only by naming an [`Exception`], which counts it. A run prints these counts.
+
+use std::{collections::BTreeMap, fs, path::Path, sync::Mutex};
+
+use self::Class::{Choice, KnownDefect, Unavoidable};
+
+scenarios![manual_states_each_choice];
+
+/// Why an exception exists.
+pub enum Class {
+    /// The reason why no agent could know better.
+    Unavoidable(&'static str),
+    /// A page in `docs`, and the words with which it states this behaviour.
+    Choice(&'static str, &'static str),
+    /// What is wrong with lictor, or what the simulator does not test. Its repair deletes the exception.
+    KnownDefect(&'static str),
+}
+
+macro_rules! exceptions {
+    ($($name:ident: $class:expr,)+) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Exception { $($name),+ }
+
+        const ALL: &[(Exception, Class)] = &[$((Exception::$name, $class)),+];
+    };
+}
+
+exceptions! {
+    // Wrong answers and other results.
+    ChangeOnItsWay: Unavoidable("Checks, gossip and replication take time. A change has 30 s."),
+    NoWorkingServers: Unavoidable("Only the servers can add an instance, or bring news from another datacenter."),
+    UnreliableGossip: Unavoidable("Across a cut, a freeze or a poor network, a living host looks like a dead one."),
+    OutdatedGossip: Unavoidable("A member that was cut off passes on old news until their host refutes them."),
+    NoWitness: Unavoidable("The agent reaches no member that knew the host before it died."),
+    LastResort: Unavoidable("An agent that finds all hosts dead cannot tell whether it is cut off itself."),
+    CatalogGoesBack: Unavoidable("An operator has replaced the catalog by an earlier one."),
+    LosesReplicas: Unavoidable("The agent has lost its data, and has nothing to answer from."),
+    HasOlderData: Unavoidable("An agent learns only from the servers that its disk is an older copy."),
+    LacksRights: Unavoidable("The token of the agent may not read the data."),
+    IsForeign: Unavoidable("The server belongs to another datacenter with the same name."),
+    NoDescriptors: Unavoidable("Without free descriptors, an agent can neither start nor accept a connection."),
+    RepeatedSerials: Unavoidable("After all servers went back to older disks, none knows the last serial of the zone."),
+    IncomparableHistories: Unavoidable("Servers record changes with their own disks and clocks, which a fault has changed."),
+    LeaderSeesFailure: Choice("members.md", "Its check `serfHealth` is critical, so DNS responses leave out its services"),
+    RemovedVoter: Choice("members.md", "The leader removes a failed server from the Raft peers"),
+    ExitAfterFailedSync: Choice("reference/membership.md", "The server exits, because it cannot know what its disk has stored"),
+    AuditLineNearCrash: Choice("reference/audit-lines.md", "The lines of its last requests are then missing"),
+    CheckStartsCritical: KnownDefect("The restart of an agent takes its healthy instances out."),
+    ClientLosesOtherDatacenter: KnownDefect("A client agent with its own token has no replica of another datacenter."),
+    StatusMissesOtherDatacenter: KnownDefect("A wrong answer for another datacenter can be unmarked, with a green status."),
+    UnwrittenFailure: KnownDefect("If a host cannot write a failure, the catalog and other datacenters keep the instance."),
+    UnreportedFailure: KnownDefect("A host gossips a failure only without a leader, and only if its own catalog lacks it."),
+    OldStoredReplica: KnownDefect("A replica is saved only every ten minutes, so a crash loses changes."),
+    LeaderCannotStore: KnownDefect("Agents believe a leader that cannot commit, although gossip shows a dead host."),
+    LaggingServerGoesBack: KnownDefect("A lagging server alternates between the leader's answers and its older ones."),
+    HostMissesNewKey: KnownDefect("A removal or a rotation cuts off a good host that cannot fetch or save the new key."),
+    JoinNeedsTcp: KnownDefect("An agent that starts without working TCP does not learn which members have failed."),
+
+    // Combinations that are left out. Their counts are seeds or skipped checks.
+    RestoreNeedsPrimary: Choice("backup.md", "A secondary datacenter needs [a token of the primary one]"),
+    NewKeysWithoutDescriptors: KnownDefect("An agent without descriptors cannot fetch a new gossip key, and is cut off."),
+    NewKeysWithLostData: KnownDefect("A change of keys can strand a host that loses data or a token."),
+    InvitedHostLosesIdentity: KnownDefect("Untested: an invited host is wiped, renamed, made foreign, or loses its token."),
+    RecoveryOnReadReplica: KnownDefect("Untested: `raft recover` on a read replica, which then keeps a vote."),
+    MistakeComesAlone: KnownDefect("Untested: a second fault beside one of tokens, clocks or identities."),
+    ChangeComesAlone: KnownDefect("Untested: a second fault inside a datacenter whose hosts or data change."),
+    StormJudgesOnlyAnswers: KnownDefect("Untested: whether writes succeed during a storm."),
+    ReportsUnderTwoFaults: KnownDefect("Untested: a forced report of health under two faults."),
+    PolicyWithLostData: KnownDefect("Untested: a name with a policy while data or a token is lost."),
+    ProbesOfSickServer: KnownDefect("Untested: checks of hosts without an agent while a server is sick."),
+}
+
+/// How often each exception has applied, by its name.
+#[derive(Default)]
+pub struct Counts(BTreeMap<String, u64>);
+
+/// The counts of the seed that this process runs.
+static COUNTS: Mutex<Counts> = Mutex::new(Counts(BTreeMap::new()));
+/// The file in which a seed passes its counts to the runner.
+const COUNTS_FILE: &str = "exceptions.json";
+
+impl Exception {
+    /// Returns the first exception whose condition holds.
+    pub fn first<const N: usize>(candidates: [(bool, Exception); N]) -> Option<Exception> {
+        candidates.into_iter().find_map(|(applies, exception)| applies.then_some(exception))
+    }
+
+    /// Counts one excused result.
+    pub fn count(self) {
+        *COUNTS.lock().unwrap().0.entry(format!("{self:?}")).or_default() += 1;
+    }
+
+    /// Returns `applies`, and counts one excused result if it is true. Call it only for a result that needs an excuse.
+    pub fn excuses(self, applies: bool) -> bool {
+        if applies {
+            self.count();
+        }
+        applies
+    }
+}
+
+impl Counts {
+    /// Saves the counts of this process in the folder of its seed.
+    pub fn save(folder: &Path) {
+        fs::write(folder.join(COUNTS_FILE), serde_json::to_vec(&COUNTS.lock().unwrap().0).unwrap()).unwrap();
+    }
+
+    /// Adds the counts that a seed has saved.
+    pub fn add_saved(&mut self, folder: &Path) {
+        let saved = fs::read(folder.join(COUNTS_FILE)).unwrap();
+        for (name, count) in serde_json::from_slice::<BTreeMap<String, u64>>(&saved).unwrap() {
+            *self.0.entry(name).or_default() += count;
+        }
+    }
+
+    /// Prints all exceptions, unless none has applied.
+    pub fn print(&self) {
+        if self.0.is_empty() {
+            return;
+        }
+        println!("\nexcused in the seeds that passed:");
+        for (exception, class) in ALL {
+            let name = format!("{exception:?}");
+            let reason = match class {
+                Unavoidable(reason) => format!("unavoidable   {reason}"),
+                Choice(page, _) => format!("choice        See docs/{page}."),
+                KnownDefect(defect) => format!("known defect  {defect}"),
+            };
+            println!("{:7}  {name:28} {reason}", self.0.get(&name).unwrap_or(&0));
+        }
+    }
+}
+
+fn manual_states_each_choice() {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+    for (exception, class) in ALL {
+        if let Choice(page, words) = class {
+            let text = fs::read_to_string(docs.join(page)).unwrap().replace('\n', " ");
+            assert!(text.contains(words), "{exception:?} is a choice, but docs/{page} lacks {words:?}");
+        }
+    }
+}
