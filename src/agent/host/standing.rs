@@ -22,6 +22,7 @@ pub async fn follow(shared: Arc<Shared>, joins: Vec<JoinAddress>) {
             tracing::error!("{}; {}", REMOVED.failure, REMOVED.advice);
             job.failed("the servers have ended its token");
             job.escalate();
+            shared.cluster.token_resolver().set_host_removed();
             shared.leave_datacenter().await;
         }
         objection => drop(shared.objection.send_replace(Some(objection))),

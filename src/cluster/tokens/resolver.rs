@@ -1,7 +1,10 @@
 //! Finds out what a token may do: for the requests that this agent handles, and on a server also for other agents.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -26,7 +29,9 @@ use crate::{
     setup::Setup,
     write_error::affects_all_calls,
 };
-use lictor_catalog::{AclRefusal, AclRow, Authorization, Secret, Subscribe, Text, TokenError};
+use lictor_catalog::{
+    AclRefusal, AclRow, Authorization, Secret, Subscribe, Text, TokenError, acl::DefaultPolicy,
+};
 use lictor_io::telemetry::{Metric, ReadSummary, Summary};
 use lictor_rpc as rpc;
 use lictor_rpc::{CallError, Failure, TokenRequest, TokenResponse};
@@ -48,6 +53,7 @@ pub struct TokenResolver {
     leader_requests: Semaphore,
     /// Times until the rights of a token were known, in nanoseconds.
     durations: Arc<Summary>,
+    is_host_removed: AtomicBool,
 }
 
 /// Which tokens are valid for a request.
@@ -97,11 +103,17 @@ impl TokenResolver {
             rpc,
             leader_requests,
             durations: Arc::default(),
+            is_host_removed: AtomicBool::new(false),
         })
     }
 
     pub fn agent_tokens(&self) -> &AgentTokens {
         &self.agent_tokens
+    }
+
+    /// Notes that the servers have removed this invited host.
+    pub fn set_host_removed(&self) {
+        self.is_host_removed.store(true, Relaxed);
     }
 
     pub fn acls(&self) -> Option<&Acls> {
@@ -157,6 +169,14 @@ impl TokenResolver {
                     if it.is_unchecked() { Authorization::of_own_host(&node) } else { it }
                 };
                 Resolution::Remote(Box::pin(async { rights.await.map(or_own) }))
+            }
+            // A token without any right can still read the problems, which say that the host was removed.
+            Resolution::Known(Err(_))
+                if scope == TokenScope::Agent
+                    && self.is_host_removed.load(Relaxed)
+                    && self.is_of_own_host(secret) =>
+            {
+                Resolution::Known(Ok(Authorization::by_default(DefaultPolicy::Deny, "removed-host")))
             }
             resolution => resolution,
         }

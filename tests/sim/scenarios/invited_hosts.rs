@@ -25,7 +25,7 @@ scenarios![
     dropped_udp_is_a_problem,
     failed_reload_is_a_problem_until_one_succeeds,
     secured_data_is_not_served_without_protection,
-    removed_host_says_so_and_frees_its_name,
+    removed_host_says_so_and_frees_its_name: 0..8,
     reset_leaves_and_keeps_what_init_has_not_written,
     reset_refuses_a_server_that_the_others_need,
 ];
@@ -195,6 +195,8 @@ fn agent_with_bind_names_the_line_when_its_address_is_gone() {
     let text = fs::read_to_string(&path).unwrap();
     let line = text.lines().position(|line| line.starts_with("bind_addr")).unwrap() + 1;
     let advice = format!("delete bind_addr at {}:{line}:", path.display());
+    // Without a replica, the state of the services would be unknown, which has another exit code.
+    wait_for("a replica", || ash.folder.join("data/replica.snapshot").exists().then_some(()), || ash.log());
     ash.set_host_address(Some(fresh_address()));
     ash.wait_for_problem(&[&advice]);
     ash.start();
