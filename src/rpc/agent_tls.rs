@@ -28,6 +28,15 @@ pub const ANY_SERVER: &str = "server.lictor.invalid";
 /// connecting, so that the caller learns the reason.
 const CERTIFICATE_WAIT: Duration = Duration::from_millis(800);
 
+/// Why an agent with a valid certificate is refused.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("was removed")]
+    Removed,
+    #[error("has an unknown key, and an authority that `lictor rotate` replaces")]
+    ReplacedAuthority,
+}
+
 impl AgentTls {
     pub fn new(certificates: Arc<Tls>, domain: &str, datacenter: &Text) -> AgentTls {
         let domain = domain.trim_end_matches('.').into();
@@ -124,13 +133,13 @@ impl AgentTls {
     }
 
     /// Returns why a certificate does not count, although it has passed a handshake.
-    pub(super) fn refusal(&self, certificate: &CertificateDer) -> Option<&'static str> {
+    pub(super) fn refusal(&self, certificate: &CertificateDer) -> Option<Refusal> {
         let automatic = self.certificates.automatic();
         if invited_host(certificate).is_some_and(|host| automatic.hosts.is_removed(host)) {
-            return Some("was removed");
+            return Some(Refusal::Removed);
         }
         let is_excluded = automatic.trust.is_some_and(|trust| !trust.accepts(certificate));
-        is_excluded.then_some("has an unknown key, and an authority that `lictor rotate` replaces")
+        is_excluded.then_some(Refusal::ReplacedAuthority)
     }
 
     /// Returns once a certificate is refused.

@@ -8,7 +8,7 @@ use std::{
 };
 
 use rustls::{
-    AlertDescription, ClientConfig, Error, InvalidMessage,
+    AlertDescription, CertificateError, ClientConfig, Error, InvalidMessage,
     pki_types::{CertificateDer, ServerName},
 };
 use tokio::io::AsyncReadExt;
@@ -17,7 +17,7 @@ use tokio_util::either::Either;
 use uuid::Uuid;
 
 use super::{
-    agent_tls::{AgentTls, check_not_of_mesh},
+    agent_tls::{AgentTls, Refusal, check_not_of_mesh},
     message::Pending,
 };
 use lictor_io::{
@@ -59,6 +59,9 @@ pub enum ConnectError {
     /// TLS failed. The text says what to change.
     #[error("{0}")]
     Tls(String),
+    /// One side does not trust the certificate authority of the other.
+    #[error("{0}")]
+    Untrusted(String),
 }
 
 /// A server sends this byte when it has accepted a TLS connection. Otherwise the client would not know whether the
@@ -111,19 +114,32 @@ impl Connector {
         let stream = Box::pin(start_tls(stream, config, tls.server_name())).await;
         let stream = stream.map(|stream| Either::Right(Box::new(stream)));
         if let Some(reason) = stream.as_ref().ok().and_then(peer_certificate).and_then(|it| tls.refusal(it)) {
-            return Err(ConnectError::Tls(format!("the server {server} {reason}")));
+            let text = format!("the server {server} {reason}");
+            return Err(match reason {
+                Refusal::Removed => ConnectError::Tls(text),
+                Refusal::ReplacedAuthority => ConnectError::Untrusted(text),
+            });
         }
         stream.map_err(|error| match error.get_ref() {
             Some(_) if error.kind() != io::ErrorKind::UnexpectedEof => {
                 if is_rejection(&error) {
                     tls.report_rejection();
                 }
-                ConnectError::Tls(match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+                let text = format!("{} (server {server})", describe(&error));
+                match error.get_ref().and_then(|inner| inner.downcast_ref()) {
                     Some(Error::AlertReceived(AlertDescription::CertificateRequired)) if is_anonymous => {
-                        format!("the server {server} signs no certificates; set auto_encrypt.allow_tls there")
+                        ConnectError::Tls(format!(
+                            "the server {server} signs no certificates; set auto_encrypt.allow_tls there"
+                        ))
                     }
-                    _ => format!("{} (server {server})", describe(&error)),
-                })
+                    Some(
+                        Error::InvalidCertificate(
+                            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+                        )
+                        | Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError),
+                    ) => ConnectError::Untrusted(text),
+                    _ => ConnectError::Tls(text),
+                }
             }
             _ => ConnectError::Tcp(error),
         })

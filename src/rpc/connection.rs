@@ -177,7 +177,7 @@ impl ServerConnection {
     /// Returns the text of Go's error, because operators search for it.
     fn dial_error(&self, connector: &Connector, error: &ConnectError) -> DialError {
         let error = match error {
-            ConnectError::Tls(reason) => return DialError(reason.clone()),
+            ConnectError::Tls(reason) | ConnectError::Untrusted(reason) => return DialError(reason.clone()),
             ConnectError::Tcp(error) => error,
         };
         let reason = match error.kind() {

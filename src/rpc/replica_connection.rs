@@ -47,7 +47,7 @@ impl ReplicaStream {
             Ok(connection)
         };
         let connection = connect.await.map_err(|error| match error {
-            ConnectError::Tls(reason) => CallError::Denied(reason),
+            ConnectError::Tls(reason) | ConnectError::Untrusted(reason) => CallError::Denied(reason),
             ConnectError::Tcp(error) => CallError::Broken(format!("{server}: {error}")),
         })?;
         let mut stream = ReplicaStream { connection, buffer: BytesMut::new(), server, datacenter_id: None };

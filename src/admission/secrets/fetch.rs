@@ -200,9 +200,7 @@ impl Fetcher {
             self.keeper.stored().secrets.as_ref().map(|it| it.server_keys.clone()).unwrap_or_default();
         let connection =
             SecretsConnection::open(&connector, server, known).await.map_err(|error| match error {
-                ConnectError::Tls(text) if text.contains("authority") => {
-                    FetchError::Refused(format!("{text}; {NO_TRUST}"))
-                }
+                ConnectError::Untrusted(text) => FetchError::Refused(format!("{text}; {NO_TRUST}")),
                 error => FetchError::Unavailable(format!("{server}: {error}")),
             })?;
         let signature = self.keeper.key.sign(&connection.challenge()).map_err(FetchError::Refused)?;
