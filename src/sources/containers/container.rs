@@ -20,7 +20,6 @@ use lictor_check::cut_output;
 pub const PREFIX: &str = "SERVICE_";
 /// Why a container gets no new connections although it still runs.
 pub const STOPPING: &str = "the container is stopping";
-const UNHEALTHY: &str = "the container is unhealthy";
 /// Maximum size of the output of a container's own health check in the catalog.
 const OUTPUT_BYTES_MAX: usize = 512;
 
@@ -44,10 +43,28 @@ pub struct Container {
     /// The addresses in each network, IPv4 first.
     pub networks: BTreeMap<String, Vec<IpAddr>>,
     /// Why the container is healthy, or why it is not.
-    pub health: Result<&'static str, String>,
+    pub health: Result<&'static str, Unhealthy>,
     pub stop_signal: i32,
     /// Time for which the engine waits after the stop signal, unless the command to stop names another.
     pub stop_timeout: Duration,
+}
+
+/// Why a container that runs gets no connections.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Unhealthy {
+    Stopping,
+    /// Its own health check fails. The text has the output.
+    CheckFails(String),
+    Other(String),
+}
+
+impl Unhealthy {
+    pub fn as_str(&self) -> &str {
+        match self {
+            Unhealthy::Stopping => STOPPING,
+            Unhealthy::CheckFails(text) | Unhealthy::Other(text) => text,
+        }
+    }
 }
 
 /// A port within a container. Ports for TCP sort first.
@@ -103,12 +120,12 @@ impl Container {
     }
 
     pub fn is_stopping(&self) -> bool {
-        self.health.as_ref().is_err_and(|why| why == STOPPING)
+        self.health == Err(Unhealthy::Stopping)
     }
 
     /// Keeps the output of the first failed health check, because each new one would be a write.
     pub fn keep_output(&mut self, former: &Container) {
-        let is_unhealthy = |it: &Container| it.health.as_ref().is_err_and(|why| why.starts_with(UNHEALTHY));
+        let is_unhealthy = |container: &Container| matches!(container.health, Err(Unhealthy::CheckFails(_)));
         if is_unhealthy(self) && is_unhealthy(former) {
             self.health = former.health.clone();
         }
@@ -146,31 +163,38 @@ fn best_binding(bindings: &Value) -> Option<(IpAddr, u16)> {
 }
 
 /// Returns why a container is healthy, or why it is not. `None` if it does not run.
-fn health(status: &str, state: &Value) -> Option<Result<&'static str, String>> {
+fn health(status: &str, state: &Value) -> Option<Result<&'static str, Unhealthy>> {
     Some(match (status, state["Running"].as_bool()) {
-        ("paused", _) => Err("the container is paused".into()),
+        ("paused", _) => Err(Unhealthy::Other("the container is paused".into())),
         // The first is from podman 4, and the second from podman 5.
-        ("stopping", _) | ("running", Some(false)) => Err(STOPPING.into()),
+        ("stopping", _) | ("running", Some(false)) => Err(Unhealthy::Stopping),
         ("running", _) => own_health(&state["Health"]),
         ("created" | "restarting" | "removing" | "exited" | "dead", _) | (_, None | Some(false)) => {
             return None;
         }
-        (other, Some(true)) => Err(format!("the container has the unknown state \"{}\"", shown(other))),
+        (other, Some(true)) => {
+            Err(Unhealthy::Other(format!("the container has the unknown state \"{}\"", shown(other))))
+        }
     })
 }
 
 /// Returns the result of the health check that the engine runs.
-fn own_health(health: &Value) -> Result<&'static str, String> {
+fn own_health(health: &Value) -> Result<&'static str, Unhealthy> {
     match health["Status"].as_str().unwrap_or_default() {
         "" | "none" => Ok("the container is running"),
         "healthy" => Ok("the container is healthy"),
-        "starting" => Err("the health check of the container has not passed yet".into()),
+        "starting" => Err(Unhealthy::Other("the health check of the container has not passed yet".into())),
         "unhealthy" => {
             let output = items(&health["Log"]).last().and_then(|run| run["Output"].as_str());
             let output = cut_output(output.unwrap_or_default().trim(), OUTPUT_BYTES_MAX);
-            Err(format!("{UNHEALTHY}: {output}").trim_end_matches([':', ' ']).into())
+            Err(Unhealthy::CheckFails(
+                format!("the container is unhealthy: {output}").trim_end_matches([':', ' ']).into(),
+            ))
         }
-        other => Err(format!("the health check of the container has the status \"{}\"", shown(other))),
+        other => Err(Unhealthy::Other(format!(
+            "the health check of the container has the status \"{}\"",
+            shown(other)
+        ))),
     }
 }
 

@@ -239,7 +239,7 @@ impl<'a> Reader<'a> {
         add_tagged_addresses(&mut service);
 
         let (probes, unchecked) = self.probes(group.name, &id, &endpoints);
-        let state = self.container.health.as_ref().copied().map_err(String::as_str);
+        let state = self.container.health.as_ref().copied().map_err(|why| why.as_str());
         let state = state.and_then(|why| unchecked.as_deref().map_or(Ok(why), Err));
         let health = instance::health("container", "Container", &id, state);
         Some(Found {

@@ -227,7 +227,7 @@ impl Tracker {
         });
         let mut projects = BTreeMap::new();
         for (id, Tracked { container, instances, report }, stop) in containers {
-            let health = container.health.clone().map_or_else(|why| why, Into::into);
+            let health = container.health.clone().map_or_else(|why| why.as_str().to_string(), Into::into);
             let mut report =
                 Report { id: id.clone(), state: stop.clone().unwrap_or(health), ..report.clone() };
             for Found { instance, .. } in instances {

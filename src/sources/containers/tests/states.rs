@@ -147,7 +147,8 @@ fn states_of_all_engines_are_understood() {
     ] {
         let mut web = details("80:8080 NAME=api");
         web["State"] = json!({"Status": status, "Running": is_running, "Health": {"Status": health}});
-        let found = container(&web).map(|own| own.health.map_or_else(|why| why, Into::into));
+        let found =
+            container(&web).map(|own| own.health.map_or_else(|why| why.as_str().to_string(), Into::into));
         assert_eq!(found.as_deref(), expected, "{}", web["State"]);
     }
 }
