@@ -152,7 +152,7 @@ groups:
           runbook: docs/intentions.md#certificates-that-are-not-renewed
       # Every other kind, also of later versions. The last three are notes.
       - alert: LictorWorkFails
-        expr: lictor_problems{kind!~"disk_full|replica_lags|mass_failure|certificate_.*|security_ignored|replica_near_limit|read_replica_votes"} > 0
+        expr: lictor_problems{kind!~"disk_full|replica_lags|mass_failure|certificate_.*", kind!~"read_replica_votes|replica_near_limit|security_ignored"} > 0
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -12,14 +12,9 @@ use crate::{
 };
 use lictor_catalog::{Catalog, Secret, Subscribe, Text, fold_key};
 use lictor_cluster::{Server, now};
-use lictor_io::supervisor::{Kind, Work};
+use lictor_io::problems::Code;
 use lictor_rpc::{HostAction, HostRequest, HostResponse};
 
-const REMOVE: Work = Work {
-    kind: Kind::Other,
-    failure: "the leader cannot remove the ephemeral hosts that are gone",
-    advice: "check that the primary datacenter has a leader, and that its servers have lictor 0.2.0",
-};
 /// Interval at which the leader looks at the hosts.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of removals at the same time.
@@ -28,7 +23,8 @@ const REMOVALS_MAX: usize = 16;
 /// Removes hosts while this server leads. Never returns.
 pub async fn remove_when_gone(context: Arc<Context>, server: Arc<Server>) {
     let admissions = Admissions::new(context.clone(), server.clone());
-    let (job, mut absences) = (context.cluster.supervisor().job(&REMOVE), Absences::default());
+    let job = context.cluster.supervisor().job(Code::EphemeralHostsNotRemoved);
+    let mut absences = Absences::default();
     loop {
         sleep(INTERVAL).await;
         // A follower may be the one that is cut off, so the timers run only while this server leads.

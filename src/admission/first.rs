@@ -13,17 +13,8 @@ use crate::context::Context;
 use crate::seed::{SEED_FILE, SNAPSHOT_FILE, Seed};
 use lictor_catalog::{Command, HostWrite, NewHost, Subscribe};
 use lictor_cluster::{Server, unix_nanos};
-use lictor_io::{
-    atomic_file, plain_text, random,
-    supervisor::{Kind, Work},
-    task::spawn_blocking,
-};
+use lictor_io::{atomic_file, plain_text, problems::Code, random, task::spawn_blocking};
 
-const CREATE: Work = Work {
-    kind: Kind::Other,
-    failure: "the first server cannot complete the new datacenter",
-    advice: "look at its log",
-};
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Time for which the tasks of the agent wait for its token. After that, they report its absence.
 const TOKEN_WAIT: Duration = Duration::from_secs(10);
@@ -34,7 +25,7 @@ const KEY_INTERVAL: Duration = Duration::from_secs(10);
 /// between. Never returns.
 pub async fn run(context: Arc<Context>, server: Arc<Server>, seed: Option<Seed>, storing: Option<DropGuard>) {
     if let (Some(seed), Some(data_dir)) = (seed, &context.data_dir) {
-        let job = context.cluster.supervisor().job(&CREATE);
+        let job = context.cluster.supervisor().job(Code::DatacenterIncomplete);
         server.wait_for_datacenter_id().await;
         for attempt in 1.. {
             let Err(error) = create(&context, &server, &seed, data_dir).await else { break };

@@ -6,20 +6,15 @@ use tokio::time::sleep;
 
 use crate::context::Context;
 use lictor_catalog::Subscribe;
-use lictor_io::supervisor::{Cause, Kind, Work};
+use lictor_io::{problems::Code, supervisor::Cause};
 use lictor_raft::Raft;
 
-const FIND: Work = Work {
-    kind: Kind::DatacenterUnreachable,
-    failure: "no server of an invited datacenter has joined this one, so queries for its names fail",
-    advice: "run `lictor join -wan` there with the address of this server, or remove it with `lictor remove -datacenter NAME -all`",
-};
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reports them while this server leads the primary datacenter. Never returns in that datacenter.
 pub async fn report(context: Arc<Context>, raft: Raft) {
     let Some(wan) = context.wan_pool.as_ref().filter(|_| context.is_in_primary()) else { return };
-    let job = context.cluster.supervisor().job(&FIND);
+    let job = context.cluster.supervisor().job(Code::DatacenterNotJoined);
     loop {
         sleep(INTERVAL).await;
         let (catalog, members) = (raft.catalog(), wan.members().borrow().clone());

@@ -23,11 +23,7 @@ use lictor_catalog::{Subscribe, Table, Text, Watcher, fold_key};
 use lictor_cluster::ServerView;
 use lictor_gossip::{Members, Status};
 use lictor_io::{
-    atomic_file,
-    backoff::Backoff,
-    net::tls::InvitedHosts,
-    supervisor::{Kind, Work},
-    task::spawn_blocking,
+    atomic_file, backoff::Backoff, net::tls::InvitedHosts, problems::Code, task::spawn_blocking,
 };
 use lictor_raft::Raft;
 use lictor_rpc::{HostAction, HostRequest, HostResponse};
@@ -47,12 +43,6 @@ const SERVER_WAIT: Duration = Duration::from_secs(4);
 /// Maximum number of requests at the same time.
 const REQUESTS_MAX: usize = 8;
 const RETRIES: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(30));
-
-const SAVE: Work = Work {
-    kind: Kind::Other,
-    failure: "this agent cannot save which servers were removed, so it could use one of them after a restart",
-    advice: "check the free space and the permissions of its data directory",
-};
 
 /// Keeps the digest in the gossip tag of this server current. Never returns.
 pub async fn announce(context: Arc<Context>, raft: Raft) {
@@ -95,7 +85,8 @@ pub fn follow(context: Arc<Context>) -> impl Future<Output = ()> {
     let mut removed = file.as_deref().map(read).unwrap_or_default();
     refuse(&context, &removed);
     async move {
-        let (mut members, job) = (context.pool.members(), context.cluster.supervisor().job(&SAVE));
+        let mut members = context.pool.members();
+        let job = context.cluster.supervisor().job(Code::RemovedServersNotSaved);
         let servers = ServerView::new(members.clone());
         let (mut digests, mut saved_count, mut attempts) =
             (BTreeSet::from([digest(&removed)]), removed.len(), 0);

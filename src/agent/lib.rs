@@ -43,10 +43,10 @@ use lictor_cluster::{
     local::{self, Local, Registrations},
 };
 use lictor_config::agent::Settings;
-use lictor_io::{clock, supervisor::Supervisor, task::SpawnBoxed, telemetry::Telemetry};
+use lictor_io::{clock, problems::Code, supervisor::Supervisor, task::SpawnBoxed, telemetry::Telemetry};
 use lictor_mesh::{Mesh, xds::Xds};
 use open::{STOP_LIMIT, TOKENS_REFUSED, configure_cluster, open_cluster, read_seed, secure_rpc};
-use shared::{LiveSettings, Metrics, RELOAD, Shared};
+use shared::{LiveSettings, Metrics, Shared};
 use sockets::{bind::Listeners, grpc_ports};
 
 pub use resources::{ReadConfig, Resources};
@@ -153,7 +153,7 @@ impl Agent {
             xds: Arc::new(Xds::new(cluster.clone(), registrations.clone(), mesh.clone(), stop.clone())),
             mesh,
             objection: watch::Sender::new(None),
-            reloads: cluster.supervisor().job(&RELOAD),
+            reloads: cluster.supervisor().job(Code::ReloadFailed),
             health_history: cluster.raft().cloned().map(history::ServerHistory::new),
             cluster,
             registrations,

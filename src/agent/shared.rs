@@ -33,7 +33,7 @@ use lictor_config::agent::Reloadable;
 use lictor_dns as dns;
 use lictor_io::{
     net::tls::{self, Loaded, Tls},
-    supervisor::{Job, Kind, Work},
+    supervisor::Job,
     telemetry::{Monitor, Telemetry},
 };
 use lictor_mesh::{Mesh, xds::Xds};
@@ -74,12 +74,6 @@ pub struct Shared {
     /// The warnings of the last call of `read_config`.
     pub reload_warnings: OnceLock<watch::Receiver<Vec<String>>>,
 }
-
-pub const RELOAD: Work = Work {
-    kind: Kind::Other,
-    failure: "the last reload has failed, so the agent runs with its former configuration, and may not start again",
-    advice: "`sudo lictor reload` shows the error; correct it, and reload again",
-};
 
 /// Published metrics, and the counters of modules that run as tasks.
 pub struct Metrics {

@@ -144,9 +144,9 @@ pub enum Command {
     /// Saves, restores and inspects the state of the servers
     #[command(subcommand)]
     Snapshot(Snapshot),
-    /// Shows failing checks, the health of services, and the servers; exits with code 1 if anything fails
+    /// Shows failing services, problems of lictor, and the servers; exits with code 1 if anything fails
     #[command(after_help = "Example: lictor status")]
-    Status(WithAgent<OutputFormat>),
+    Status(WithAgent<status::Arguments>),
     /// Creates and renews the certificates of agents and commands
     #[command(subcommand)]
     Tls(Tls),

@@ -55,7 +55,7 @@ pub use clock::{now, unix_nanos};
 pub use datacenters::known::{Datacenter, DatacenterError, Datacenters, RemoteServer};
 pub use identity::{COMPATIBLE_VERSION, Identity};
 pub use known_servers::stored_datacenter_id;
-pub use leader::external::report::{CHECK_NOT_RUN, NEVER_CHECKED};
+pub use leader::external::report::NEVER_CHECKED;
 pub use leader::{
     AclReplicationStatus, EXTERNAL_META, ExternalChecks, ExternalHost, MassFailure, Suspicion, Term,
 };
@@ -67,7 +67,7 @@ pub use server::{
     Server, ServerSettings,
     health::{HealthSummary, ServerStatus},
     operator::PeerName,
-    reports::{HOST_COPIED, REPORT_INTERVAL},
+    reports::REPORT_INTERVAL,
     snapshot::Archive,
 };
 pub use server_view::ServerView;

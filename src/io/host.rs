@@ -68,6 +68,12 @@ pub fn write(to: Output, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
+/// Returns the number of columns of the terminal. `None` if standard output is not one.
+pub fn terminal_columns() -> Option<usize> {
+    if_simulated!(|_world| None);
+    rustix::termios::tcgetwinsize(io::stdout()).ok().map(|size| size.ws_col.into())
+}
+
 /// Reads a line from standard input.
 pub fn read_line() -> io::Result<String> {
     if_simulated!(|world| Ok(world.read_line()));

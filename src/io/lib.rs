@@ -34,6 +34,7 @@ pub mod journal;
 pub mod mutex;
 pub mod net;
 pub mod plain_text;
+pub mod problems;
 pub mod random;
 pub mod rate;
 pub mod shortage;

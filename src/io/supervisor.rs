@@ -12,56 +12,18 @@ use std::{
 use chrono::{DateTime, Utc};
 use tokio::time::Instant;
 
-use crate::{clock, mutex::lock};
+use crate::{clock, mutex::lock, problems::Code};
 
 /// The jobs of one agent. Clones share them.
 #[derive(Clone, Default)]
 pub struct Supervisor(Arc<Mutex<Vec<Weak<JobState>>>>);
-
-/// Describes work that can fail, for operators.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Work {
-    pub kind: Kind,
-    /// What does not work, such as `the zone files cannot be loaded`.
-    pub failure: &'static str,
-    /// What an operator can do.
-    pub advice: &'static str,
-}
-
-/// What it means if some work fails.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// The catalog does not have a registration of this agent as it is.
-    RegistrationBlocked,
-    /// DNS queries for the catalog fail, because of the token for DNS.
-    DnsTokenInvalid,
-    /// The replica of this agent is not current, although servers respond.
-    ReplicaUnusable,
-    /// This datacenter lacks changes of the primary one.
-    ReplicaLags,
-    /// Queries and requests for another datacenter fail.
-    DatacenterUnreachable,
-    /// The instances of a node are not those that its container engine or Kubernetes cluster has now.
-    SourceLags,
-    /// A restart would lose something.
-    NotSaved,
-    /// The datacenter tolerates fewer failures of servers than it should.
-    ServerUnhealthy,
-    /// A scheduled backup is due, and has not been made.
-    BackupOverdue,
-    /// The newest backup is only on this host.
-    BackupNotUploaded,
-    /// A protection is off until all hosts are upgraded. This is only a note.
-    SecurityIgnored,
-    Other,
-}
 
 /// The handle with which one loop reports its results. Clones share it. Its failures end with the last clone.
 #[derive(Clone)]
 pub struct Job(Arc<JobState>);
 
 struct JobState {
-    work: &'static Work,
+    code: Code,
     /// By the part of the work that fails. The key is empty if the work has no parts.
     failing: Mutex<BTreeMap<String, Failing>>,
 }
@@ -79,7 +41,7 @@ pub struct Cause {
 /// Work that has failed for long enough.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    pub work: &'static Work,
+    pub code: Code,
     pub since: DateTime<Utc>,
     /// The latest cause.
     pub cause: Cause,
@@ -99,8 +61,9 @@ pub const GRACE: Duration = Duration::from_secs(20);
 const ATTEMPT_AGE_MAX: Duration = Duration::from_secs(35);
 
 impl Supervisor {
-    pub fn job(&self, work: &'static Work) -> Job {
-        let job = Arc::new(JobState { work, failing: Mutex::default() });
+    /// Returns a job whose failures are problems with this code.
+    pub fn job(&self, code: Code) -> Job {
+        let job = Arc::new(JobState { code, failing: Mutex::default() });
         let mut jobs = lock(&self.0);
         jobs.retain(|job| job.strong_count() > 0);
         jobs.push(Arc::downgrade(&job));
@@ -123,7 +86,7 @@ impl Supervisor {
             failures.extend(failing.values().filter(is_due).map(|it| it.failure.clone()));
         }
         let mut seen = BTreeSet::new();
-        failures.retain(|it: &Failure| seen.insert((it.work.failure, it.cause.clone())));
+        failures.retain(|it: &Failure| seen.insert((it.code, it.cause.clone())));
         failures
     }
 }
@@ -177,7 +140,7 @@ impl Job {
     ) {
         let former = all.get(&part).map(|former| (former.failure.since, former.due));
         let (since, due) = former.unwrap_or_else(|| (clock::utc(), Instant::now() + GRACE));
-        all.insert(part, Failing { failure: Failure { work: self.0.work, since, cause }, due, attempted });
+        all.insert(part, Failing { failure: Failure { code: self.0.code, since, cause }, due, attempted });
     }
 }
 
@@ -199,7 +162,6 @@ mod tests {
 
     use super::*;
 
-    const WORK: Work = Work { kind: Kind::Other, failure: "it fails", advice: "repair it" };
     const SECOND: Duration = Duration::from_secs(1);
 
     fn causes(supervisor: &Supervisor) -> Vec<String> {
@@ -209,7 +171,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn equal_failures_of_several_jobs_are_one_problem() {
         let supervisor = Supervisor::default();
-        let jobs = ["same", "other", "same"].map(|cause| (supervisor.job(&WORK), cause));
+        let jobs = ["same", "other", "same"].map(|cause| (supervisor.job(Code::WritesFail), cause));
         jobs.iter().for_each(|(job, cause)| job.failed(cause));
         advance(GRACE).await;
         assert_eq!(causes(&supervisor), ["same", "other"]);
@@ -220,7 +182,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failure_is_a_problem_after_the_grace_and_until_a_success() {
         let supervisor = Supervisor::default();
-        let job = supervisor.job(&WORK);
+        let job = supervisor.job(Code::WritesFail);
         job.failed("first");
         advance(GRACE - SECOND).await;
         job.failed("second");
@@ -241,7 +203,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn each_part_has_its_own_start() {
         let supervisor = Supervisor::default();
-        let job = supervisor.job(&WORK);
+        let job = supervisor.job(Code::WritesFail);
         let set = |parts: &[&str]| job.set(parts.iter().map(|it| (it.to_string(), Cause::new(it))).collect());
         set(&["db", "web"]);
         advance(GRACE).await;
@@ -252,7 +214,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn attempts_are_a_problem_only_while_they_keep_failing() {
         let supervisor = Supervisor::default();
-        let job = supervisor.job(&WORK);
+        let job = supervisor.job(Code::WritesFail);
         let attempt = |part: &str, error: Option<&str>| job.attempted(|| part.into(), error.map(Into::into));
         attempt("sessions", Some("full"));
         advance(GRACE).await;

@@ -20,7 +20,8 @@ use lictor_catalog::Secret;
 use lictor_io::{
     clock::next_round,
     mutex::lock,
-    supervisor::{self, Cause, Job, Work},
+    problems::Code,
+    supervisor::{Cause, Job},
     task::SpawnBoxed,
 };
 
@@ -35,12 +36,6 @@ struct Follower {
     /// Reports each jump of the wall clock.
     clock_steps: watch::Receiver<()>,
 }
-
-const FOLLOW: Work = Work {
-    kind: supervisor::Kind::Other,
-    failure: "this agent cannot read roots or intentions of the service mesh, so proxies use outdated ones",
-    advice: "look at the servers, and test their port 8300",
-};
 
 /// Interval at which unused feeds are removed.
 const CLEANUP_INTERVAL: Duration = REPLACEABLE_AFTER;
@@ -67,7 +62,7 @@ impl Mesh {
                 () = self.has_starts.notified() => {
                     for (key, feed, token) in take(&mut *lock(&self.starts)) {
                         let (mesh, source, clock_steps) = (self.clone(), source.clone(), clock_steps.clone());
-                        let job = self.supervisor.job(&FOLLOW);
+                        let job = self.supervisor.job(Code::MeshDataOutdated);
                         tasks.spawn_boxed(Follower { mesh, source, key, feed, token, job, clock_steps }.run());
                     }
                 }

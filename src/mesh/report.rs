@@ -6,12 +6,8 @@ use uuid::Uuid;
 
 use super::{state::Mesh, subject::Kind, table::KIND_MAX};
 use lictor_catalog::{Rotation, Text};
-use lictor_cluster::{
-    Cluster,
-    local::Registrations,
-    problems::{self, NOT_RENEWED},
-};
-use lictor_io::{mutex::lock, telemetry::Metric};
+use lictor_cluster::{Cluster, local::Registrations, problems};
+use lictor_io::{mutex::lock, problems::Code, telemetry::Metric};
 use lictor_rpc::Problem;
 
 /// The last leaf of each service whose token was rejected.
@@ -78,7 +74,7 @@ impl StuckLeaf {
             None => format!("expires in {}", time(self.left_secs)),
         };
         let text = format!("the certificate of {service} {state} and cannot be renewed: {}", self.reason);
-        Problem::new(NOT_RENEWED, node, text)
+        Problem::with_text(Code::ServiceCertificateNotRenewed, node, text)
     }
 }
 
@@ -145,7 +141,7 @@ impl Mesh {
         all.extend(stuck.iter().map(|leaf| leaf.problem(&cluster.identity().node_name, false)));
         let help = "Failed attempts to get a certificate for a service signed.";
         let mut metrics = vec![
-            problems::metric(NOT_RENEWED, &all),
+            problems::metric(Code::ServiceCertificateNotRenewed.kind(), &all),
             Metric::count("lictor.mesh.leaf.failures", help, self.sign_failures.get()),
         ];
         let table = lock(&self.table);

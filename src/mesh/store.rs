@@ -13,12 +13,7 @@ use super::{
     table::{FeedKey, short_digest},
 };
 use lictor_catalog::msgpack;
-use lictor_io::{
-    atomic_file,
-    mutex::lock,
-    supervisor::{self, Work},
-    task::spawn_blocking,
-};
+use lictor_io::{atomic_file, mutex::lock, problems::Code, task::spawn_blocking};
 
 #[derive(Serialize, Deserialize)]
 enum StoredFeed {
@@ -29,12 +24,6 @@ enum StoredFeed {
 const SAVE_PAUSE: Duration = Duration::from_millis(500);
 /// Pause after a failed write.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-
-const SAVE: Work = Work {
-    kind: supervisor::Kind::NotSaved,
-    failure: "this agent cannot store its data of the service mesh, so a restart needs a server",
-    advice: "free some space in its data directory, or repair the disk",
-};
 
 impl Mesh {
     /// Has the file of a feed written, or removed if the feed does not exist any more.
@@ -48,7 +37,7 @@ impl Mesh {
     /// Writes the changed feeds until the agent stops, and then the remaining ones.
     pub(super) async fn save_changes(&self) {
         let Some(folder) = &self.settings.folder else { return };
-        let job = self.supervisor.job(&SAVE);
+        let job = self.supervisor.job(Code::MeshDataNotSaved);
         loop {
             self.stop.run_until_cancelled(self.has_unsaved.notified()).await;
             let is_last = self.stop.is_cancelled();

@@ -63,6 +63,7 @@ use elections::processes;
 use lictor_catalog::{Catalog, Subscribe, Subscription, Topic};
 use lictor_io::{
     mutex::lock,
+    problems::Code,
     supervisor::{Job, Supervisor},
     task::{spawn, spawn_blocking},
     threads::{Executor, ReservedThread},
@@ -291,7 +292,7 @@ impl Raft {
             processes: processes::Processes::default(),
             counters,
             sampler: Arc::new(Mutex::new(sampler)),
-            failed_writes: supervisor.job(&writes::failures::WRITES),
+            failed_writes: supervisor.job(Code::WritesFail),
             supervisor,
             peer,
         };

@@ -25,7 +25,8 @@ use crate::publish::{Published, Publisher, Waiters};
 use lictor_catalog::{Catalog, Command, Journal, Reply, Restore, RowKey, Topic};
 use lictor_io::{
     mutex::lock,
-    supervisor::{Job, Kind, Supervisor, Work},
+    problems::Code,
+    supervisor::{Job, Supervisor},
     task::spawn_blocking,
     telemetry::Counter,
 };
@@ -82,12 +83,6 @@ struct Applied {
 /// Log entries of this size are applied outside the async worker threads, because it takes a few milliseconds.
 const LARGE_BYTES: usize = 64 << 10;
 
-const SAVE: Work = Work {
-    kind: Kind::NotSaved,
-    failure: "this server could not write its last snapshot, so its Raft log keeps growing",
-    advice: "free some space in its data directory, or repair the disk; it tries again after further writes",
-};
-
 type StorageResult<T> = Result<T, StorageError<u64>>;
 
 impl StateMachine {
@@ -110,7 +105,7 @@ impl StateMachine {
             publisher: Publisher::new(published, waiters),
             changes: RecentChanges::default(),
             snapshots_written: Arc::default(),
-            saves: supervisor.job(&SAVE),
+            saves: supervisor.job(Code::SnapshotNotSaved),
             supervisor,
             snapshots,
             log,

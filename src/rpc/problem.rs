@@ -1,17 +1,20 @@
 //! Faults that need the attention of an operator, as agents send them to each other.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, fmt::Display};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use lictor_catalog::Text;
+use lictor_io::problems::{Code, Kind};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Problem {
     /// A label of the metric `lictor.problems`.
     pub kind: Cow<'static, str>,
+    /// The name of the [`Code`]. Empty if an agent before 0.3.0 has raised the problem or passed it on.
+    pub code: Cow<'static, str>,
     /// The agent that has the fault. Empty if it concerns the datacenter.
     pub node: Text,
     /// The service that is affected, if there is one.
@@ -20,6 +23,8 @@ pub struct Problem {
     pub text: String,
     /// The text for clients that may read the node and the service. Empty if it is the same.
     pub full_text: String,
+    /// The number of problems that this entry replaces in a shortened list. 0 for all other entries.
+    pub omitted: usize,
 }
 
 /// All problems of a client agent. It replaces the last report.
@@ -32,7 +37,37 @@ pub struct ProblemReport {
 }
 
 impl Problem {
-    pub fn new(kind: &'static str, node: &Text, text: impl Into<String>) -> Problem {
-        Problem { kind: kind.into(), node: node.clone(), text: text.into(), ..Problem::default() }
+    /// Returns a problem with the summary and the advice of its code.
+    pub fn new(code: Code, node: &Text) -> Problem {
+        Problem::with_summary(code, node, code.row().summary)
+    }
+
+    /// Returns a problem with a more detailed summary, and the advice of its code.
+    pub fn with_summary(code: Code, node: &Text, summary: impl Display) -> Problem {
+        Problem::with_text(code, node, format!("{summary}; {}", code.row().advice))
+    }
+
+    /// Returns a problem whose text has a cause or a remedy that is more precise than the advice of its code.
+    pub fn with_text(code: Code, node: &Text, text: impl Into<String>) -> Problem {
+        Problem {
+            kind: code.kind().row().name.into(),
+            code: code.row().name.into(),
+            node: node.clone(),
+            text: text.into(),
+            ..Problem::default()
+        }
+    }
+
+    pub fn is(&self, kind: Kind) -> bool {
+        self.kind == kind.row().name
+    }
+
+    /// Returns whether both are the same problem, even if an older agent has dropped the code of one.
+    pub fn is_same(&self, other: &Problem) -> bool {
+        self.kind == other.kind
+            && self.node == other.node
+            && self.service == other.service
+            && self.text == other.text
+            && self.full_text == other.full_text
     }
 }

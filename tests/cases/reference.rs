@@ -1,5 +1,6 @@
-//! Generates the reference pages for commands and limits. Unit tests generate the other two, from private tables.
+//! Generates the reference pages for commands, limits and problems. Unit tests generate the other two, from private tables.
 
 mod commands;
 mod limits;
 mod page;
+mod problems;

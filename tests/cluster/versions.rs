@@ -1,6 +1,6 @@
 //! Tests what `lictor status` says about versions, and the check of an upgrade in `docs/install.md`.
 
-use std::{fs, net::Ipv4Addr, path::Path};
+use std::{collections::BTreeSet, fs, net::Ipv4Addr, path::Path};
 
 use serde_json::{Value, json};
 
@@ -134,4 +134,60 @@ fn status_of_a_server_names_the_released_servers_of_other_datacenters() {
 
     let note = format!("servers of other datacenters run {} on elm.dc2\n", version_of(&released));
     wait_for_status(current, &oak, &[&format!("lictor {CURRENT} on all agents\n"), &note]);
+}
+
+/// Returns whether `new` has all keys and items of `old`, with the same values.
+fn extends(new: &Value, old: &Value) -> bool {
+    match (new, old) {
+        (Value::Object(_), Value::Object(old)) => old.iter().all(|(key, old)| extends(&new[key], old)),
+        (Value::Array(new), Value::Array(old)) => {
+            new.len() == old.len() && new.iter().zip(old).all(|(new, old)| extends(new, old))
+        }
+        _ => new == old,
+    }
+}
+
+/// Waits until both commands have this exit code at an agent, and the current one has the JSON of the released one,
+/// including `text`.
+fn wait_for_agreement(released: &Path, host: &Host, code: i32, text: &str) {
+    let outputs = |line| [released, Path::new(LICTOR)].map(|program| shell(program, host, line));
+    let agree = || {
+        let [old, new] = outputs("lictor status -format=json");
+        let parse = |output: &Finished| serde_json::from_str(&output.stdout).ok();
+        let is_expected = [old.code, new.code] == [Some(code); 2] && old.stdout.contains(text);
+        (is_expected && extends(&parse(&new)?, &parse(&old)?)).then_some(())
+    };
+    wait_for(text, agree, || format!("{:#?}", outputs("lictor status -format=json")));
+    let [old, new] = outputs("lictor status | grep ^Version | cut -d';' -f1").map(|output| output.stdout);
+    assert!(old == new && old.contains("versions are mixed"), "{old}{new}");
+}
+
+#[test]
+fn both_commands_agree_at_both_agents_whichever_is_upgraded() {
+    let Some(released) = released_program() else { return };
+    for [server, client] in [[Path::new(LICTOR), &released], [&released, Path::new(LICTOR)]] {
+        let mut oak = Host::with_program("oak", server);
+        let mut fir = Host::with_program("fir", client);
+        start(&mut oak, &[], &[SERVER, &["-read-replica"]].concat());
+        start(&mut fir, &[oak.address], &[]);
+        for host in [&oak, &fir] {
+            wait_for_agreement(&released, host, 0, "read_replica_votes");
+        }
+
+        let db = json!({"Name": "db", "Port": 1, "Check": {"TTL": "1h"}, "Connect": {"SidecarService": {}}});
+        fir.put_ok("/v1/agent/service/register", &db.to_string());
+        for host in [&oak, &fir] {
+            wait_for_agreement(&released, host, 1, "History");
+            let output = shell(Path::new(LICTOR), host, "lictor status -lictor-only -wait=30s").success();
+            assert!(output.contains("DOWN") && output.contains("critical on fir since"), "{output}");
+        }
+
+        let [of_oak, of_fir] = [&oak, &fir].map(|host| {
+            let (_, metrics) = host.request("GET", "/v1/agent/metrics?format=prometheus", "");
+            let series =
+                metrics.lines().filter_map(|line| line.strip_prefix("lictor_problems{")?.split('}').next());
+            BTreeSet::from_iter(series.map(String::from))
+        });
+        assert!(of_oak == of_fir && !of_oak.is_empty(), "the labels differ: {of_oak:?} {of_fir:?}");
+    }
 }

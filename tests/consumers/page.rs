@@ -94,6 +94,46 @@ fn page_shows_why_an_instance_is_missing() {
 }
 
 #[test]
+fn overview_has_the_order_and_the_counts_of_the_command() {
+    let agent = start(&[]);
+    report(&agent, "critical", "queue is full");
+    let worker =
+        json!({"Name": "worker", "Port": 1, "Check": {"TTL": "1h"}, "Connect": {"SidecarService": {}}});
+    agent.put_ok("/v1/agent/service/register", &worker.to_string());
+    let check =
+        json!({"Name": "alive", "Status": "passing", "Definition": {"TCP": "127.0.0.1:1", "Interval": "1h"}});
+    agent.put_ok(
+        "/v1/catalog/register",
+        &json!({"Node": "nas", "Address": "127.0.0.1", "Check": check}).to_string(),
+    );
+    let Some(page) = open(&agent, "") else { return };
+    wait_for_element(&page, "tr:has(.mark.critical):has(time) >> text=0 of 1 healthy");
+    wait_for_element(&page, "tr:has(.mark.warning):has(time) >> text=2 of 3 healthy");
+
+    let assert_order = |text: &str, parts: &[&str]| {
+        let text = Vec::from_iter(text.split_whitespace()).join(" ");
+        let places = Vec::from_iter(parts.iter().map(|part| text.find(part)));
+        assert!(places[0].is_some() && places.is_sorted(), "{places:?} in {text}");
+    };
+    assert_order(
+        &page.wait_for_text("never checked"),
+        &["Services 3 2 failing", "worker down", "web degraded", "never checked", "queue is full"],
+    );
+    assert_order(
+        &support::run_cli(&agent, &["status"]).0,
+        &[
+            "DOWN worker 0 of 1",
+            "degraded web 2 of 3",
+            "never checked",
+            "Services 1 of 3 healthy",
+            "queue is full",
+        ],
+    );
+    assert_accessible(&page);
+    assert_no_errors(&page);
+}
+
+#[test]
 fn page_says_that_data_is_loading_or_outdated() {
     let agent = start(&[]);
     let Some(page) = open(&agent, "") else { return };
@@ -132,13 +172,17 @@ fn page_shows_problems_and_says_if_they_are_not_known() {
     let text = page.wait_for_text("the disk of this server is almost full");
     assert_eq!(text.matches("almost full, so").count(), 1, "{text}");
     page.run(
-        "await page.route(/operator.problems/, (route) => route.fulfill({ status: 500, body: 'No leader' }))",
+        "await page.route(/agent.status/, (route) => route.fulfill({ status: 500, body: 'No leader' }))",
     );
     page.wait_for_text("The state of the servers is not known: No leader");
+    page.wait_for_text("the disk of this server is almost full");
 
-    page.run(
-        "await page.route(/operator.problems/, (route) => route.fulfill({ json: [{ Kind: 'token_missing', Text: 'no token' }] }))",
-    );
+    let mut status = agent.get("/v1/agent/status");
+    status["Problems"]
+        .as_array_mut()
+        .unwrap()
+        .push(json!({"Kind": "later", "Severity": "note", "Text": "no token"}));
+    page.run(&format!("await page.route(/agent.status/, (route) => route.fulfill({{ json: {status} }}))"));
     wait_for_element(&page, "[aria-label=Notes]:not(.failure) >> text=no token");
     wait_for_element(&page, "[aria-label=Problems].failure >> text=almost full");
 }

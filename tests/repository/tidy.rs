@@ -32,6 +32,7 @@ fn loops_that_retry_report_to_the_supervisor() {
         let is_harmless = HARMLESS.iter().any(|harmless| file.ends_with(harmless));
         text.contains("will retry")
             && !text.contains("supervisor::")
+            && !text.contains(".job(Code::")
             && !text.contains("term::Term")
             && !is_harmless
     };

@@ -19,29 +19,8 @@ use lictor_catalog::{
 };
 use lictor_cluster::{Server, now};
 use lictor_gossip::Kind;
-use lictor_io::{
-    random,
-    supervisor::{self, Work},
-};
+use lictor_io::{problems::Code, random};
 use lictor_rpc::KeyStep;
-
-const WRITE: Work = Work {
-    kind: supervisor::Kind::Other,
-    failure: "the leader cannot replace the gossip key or go on with a rotation",
-    advice: "look at its log",
-};
-
-const UNMANAGED: Work = Work {
-    kind: supervisor::Kind::SecurityIgnored,
-    failure: "the gossip key can pose as any host, and neither `lictor remove` nor `lictor rotate` changes it",
-    advice: "upgrade all hosts to 0.2.0, and invite or remove the others",
-};
-
-const STUCK: Work = Work {
-    kind: supervisor::Kind::Other,
-    failure: "a rotation has not ended, so old secrets are still valid",
-    advice: "run `lictor rotate`, which goes on with it, and shows what it waits for",
-};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -54,7 +33,9 @@ const NAMES_MAX: usize = 10;
 /// Does these duties while this server leads. Never returns.
 pub async fn lead(context: Arc<Context>, keeper: Arc<Keeper>, server: Arc<Server>) {
     let (raft, supervisor) = (server.raft(), context.cluster.supervisor());
-    let [writes, unmanaged, stuck] = [&WRITE, &UNMANAGED, &STUCK].map(|work| supervisor.job(work));
+    let [writes, unmanaged, stuck] =
+        [Code::SecretsNotReplaced, Code::GossipKeyUnmanaged, Code::RotationStuck]
+            .map(|code| supervisor.job(code));
     let mut watcher = Watcher::new(raft, vec![Table::AgentsAuthority.topic()]);
     let mut step_since = (Default::default(), now());
     loop {

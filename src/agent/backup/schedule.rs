@@ -23,7 +23,8 @@ use lictor_io::{
     backoff::Backoff,
     clock,
     mutex::lock,
-    supervisor::{GRACE, Job, Kind, Work},
+    problems::Code,
+    supervisor::{GRACE, Job},
     task::spawn_blocking,
 };
 use lictor_raft::ArchiveHead;
@@ -51,16 +52,6 @@ enum Obstacle {
     Failed(String),
 }
 
-const WORK: Work = Work {
-    kind: Kind::BackupOverdue,
-    failure: "the backup of this server is overdue",
-    advice: "a reload tries again at once",
-};
-const DIRECTORY: Work = Work {
-    kind: Kind::BackupNotUploaded,
-    failure: "the backups of this server do not go where lictor.backup.directory seems to point",
-    advice: "write the full path of a local directory there, and copy backups to other hosts with lictor.backup.upload",
-};
 const POSTPONED: &str = "backups keep disappearing, and only lictor.backup.upload may move them";
 const NOT_CURRENT: &str =
     "this server has no complete and current catalog, for example because it has no leader";
@@ -81,9 +72,9 @@ const CLOCK_DIFFERENCE_SECS: i64 = 60;
 impl Schedule {
     /// Never returns.
     pub async fn run(self) {
-        let job = self.cluster.supervisor().job(&WORK);
+        let job = self.cluster.supervisor().job(Code::BackupOverdue);
         let (mut settings, mut failures) = (self.backups.settings.subscribe(), 0_u32);
-        let directory_job = self.cluster.supervisor().job(&DIRECTORY);
+        let directory_job = self.cluster.supervisor().job(Code::BackupDirectoryMisleading);
         let (mut remakes, mut saved_rotation) = (0, 0);
         loop {
             let current = settings.borrow_and_update().clone();

@@ -14,15 +14,11 @@ use lictor_config::backup_settings::{FILE_PLACEHOLDER, Settings, Upload};
 use lictor_io::{
     backoff::Backoff,
     mutex::lock,
-    supervisor::{GRACE, Job, Kind, Supervisor, Work},
+    problems::Code,
+    supervisor::{GRACE, Job, Supervisor},
     task::spawn_blocking,
 };
 
-const WORK: Work = Work {
-    kind: Kind::BackupNotUploaded,
-    failure: "the last backup of this server is not uploaded",
-    advice: "if lictor.backup.upload has failed, the log of this server has its output, and a reload tries again at once",
-};
 const RETRIES: Backoff = Backoff::doubling(Duration::from_secs(10), Duration::from_secs(300));
 /// An upload that still runs after `upload_timeout` divided by this number is a problem. It goes on until its timeout.
 const SLOW_DIVISOR: u32 = 10;
@@ -33,7 +29,7 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns after `stop`, when the command has been killed.
 pub async fn run(backups: Arc<Backups>, supervisor: Supervisor, stop: CancellationToken) {
-    let job = supervisor.job(&WORK);
+    let job = supervisor.job(Code::BackupNotUploaded);
     let (mut settings, mut newest) = (backups.settings.subscribe(), backups.last.subscribe());
     let mut failures = 0_u32;
     loop {

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::gossip::health_reports::{Receiver, is_cut_off};
 use lictor_cluster::{Cluster, local::Registrations, now};
 use lictor_dns::{CatalogState, Published};
-use lictor_io::supervisor::{Kind, Work};
+use lictor_io::problems::Code;
 use lictor_raft::Raft;
 
 /// Pause after each update, because the DNS server then computes some of its tables again.
@@ -18,16 +18,10 @@ const UPDATE_PAUSE: Duration = Duration::from_millis(500);
 /// Pause after changes of members that do not concern the DNS server.
 const CHECK_PAUSE: Duration = Duration::from_millis(50);
 
-const AGREE: Work = Work {
-    kind: Kind::Other,
-    failure: "DNS on this agent leaves out hosts that have failed according to its gossip, but not according to the catalog",
-    advice: "compare `lictor members` here and on the leader, and check port 8301",
-};
-
 /// Updates the failed hosts in `published`.
 pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, published: Published) {
     let (mut members, mut receiver) = (cluster.members(), Receiver::default());
-    let agrees = cluster.supervisor().job(&AGREE);
+    let agrees = cluster.supervisor().job(Code::GossipDisagrees);
     loop {
         let state = published.freshness.of_catalog();
         let is_stale = match state {

@@ -3,21 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use lictor_cluster::{Cluster, TokenScope};
-use lictor_io::{
-    clock::next_round,
-    supervisor::{Kind, Work},
-};
+use lictor_io::{clock::next_round, problems::Code};
 
-const WORK: Work = Work {
-    kind: Kind::DnsTokenInvalid,
-    failure: "DNS answers NXDOMAIN for every service, because the token for DNS has no rights",
-    advice: "grant service:read and node:read to acl.tokens.dns, on invited hosts in the policy invited-hosts",
-};
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Follows the rights of the token. Never returns.
 pub async fn watch(cluster: Arc<Cluster>) {
-    let job = cluster.supervisor().job(&WORK);
+    let job = cluster.supervisor().job(Code::DnsTokenWithoutRights);
     loop {
         next_round(CHECK_INTERVAL).await;
         // A client agent would have to ask a server, so it does that only if its replica lacks something.

@@ -25,10 +25,7 @@ use lictor_catalog::{
 };
 use lictor_cluster::{Cluster, RETENTION_TIME, Sender, Server, TokenScope, unix_nanos};
 use lictor_dns::{self as dns, Notifier, Primary};
-use lictor_io::{
-    supervisor::{Kind, Work},
-    task::spawn_blocking,
-};
+use lictor_io::{problems::Code, task::spawn_blocking};
 use lictor_raft::Leadership;
 
 /// The task of one server.
@@ -58,12 +55,6 @@ const INTERVALS_UNTIL_WARNING: u32 = 10;
 const PROBE_INTERVAL: Duration = Duration::from_secs(20);
 
 const FORMER_ZONE: &str = "the servers have lost their data, so the secondaries keep their zone for 10 minutes, or until a snapshot is restored";
-
-const MARK: Work = Work {
-    kind: Kind::Other,
-    failure: "secondary DNS servers receive no changes of the zone",
-    advice: "set lictor.dns.transfer on all servers, and give them a valid token for DNS",
-};
 
 impl Marker {
     pub async fn run(mut self) {
@@ -105,7 +96,7 @@ impl Marker {
         let (mut notifier, mut watcher) = (Notifier::new(self.listeners.clone()), Watcher::new(raft, topics));
         // The settings for which the last version is known to be current, and the last logged problem.
         let (mut checked, mut problem) = (None, None);
-        let job = self.cluster.supervisor().job(&MARK);
+        let job = self.cluster.supervisor().job(Code::ZoneTransfersStalled);
         loop {
             let settings = self.settings.load_full();
             let wanted = self.zone_settings(&settings).await;
@@ -227,7 +218,8 @@ impl Marker {
     }
 
     async fn follow(&self) {
-        let (mut intervals_without_version, job) = (0_u32, self.cluster.supervisor().job(&MARK));
+        let mut intervals_without_version = 0_u32;
+        let job = self.cluster.supervisor().job(Code::ZoneTransfersStalled);
         loop {
             sleep(INTERVAL).await;
             let (serial, has_version) = {

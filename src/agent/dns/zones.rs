@@ -11,19 +11,14 @@ use tokio::{sync::Notify, time};
 use lictor_dns::{Settings, StaticZones, ZoneFiles, ZoneLoadEvent};
 use lictor_io::{
     mutex::lock,
-    supervisor::{Cause, Kind, Supervisor, Work},
+    problems::Code,
+    supervisor::{Cause, Supervisor},
     task::spawn_blocking,
 };
 
 /// Interval at which the files are checked. A change is loaded by the second check that sees it, so that the
 /// file is complete.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-const LOAD: Work = Work {
-    kind: Kind::Other,
-    failure: "a zone file has errors, so DNS responses come from its last valid version or fail",
-    advice: "correct it; `lictor validate` lists all errors",
-};
 
 #[derive(Default)]
 pub struct Zones {
@@ -78,7 +73,7 @@ impl Zones {
 
 /// Reloads changed zone files.
 pub async fn watch(zones: Arc<Zones>, settings: Arc<ArcSwap<Settings>>, supervisor: Supervisor) {
-    let job = supervisor.job(&LOAD);
+    let job = supervisor.job(Code::ZoneFileInvalid);
     loop {
         job.set(lock(&zones.errors).iter().map(|(file, error)| (file.clone(), Cause::new(error))).collect());
         let none = settings.load().zones.is_empty() && settings.load().zone_files.is_empty();

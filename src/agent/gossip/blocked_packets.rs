@@ -4,23 +4,15 @@
 use std::time::Duration;
 
 use lictor_gossip::Pool;
-use lictor_io::{
-    clock::next_round,
-    supervisor::{Kind, Supervisor, Work},
-};
+use lictor_io::{clock::next_round, problems::Code, supervisor::Supervisor};
 
-const WORK: Work = Work {
-    kind: Kind::Other,
-    failure: "gossip reaches other agents only over TCP, so changes of members spread slowly",
-    advice: "open that port for UDP in the firewalls of this host and of the others",
-};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of probes that are judged together.
 const PROBES_MIN: u64 = 6;
 
 /// Follows the probes of a pool. Never returns.
 pub async fn watch(pool: Pool, supervisor: Supervisor) {
-    let job = supervisor.job(&WORK);
+    let job = supervisor.job(Code::GossipUdpBlocked);
     let port = pool.local().port();
     let count = || [&pool.counters().probes, &pool.counters().probes_by_stream].map(|counter| counter.get());
     let mut before = count();

@@ -28,11 +28,7 @@ use lictor_catalog::{Coordinate, Subscribe, Table, Text, Watcher, fold};
 use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer, ServerView};
 use lictor_config::agent::{PoolSettings, Settings};
 use lictor_gossip::{DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status};
-use lictor_io::{
-    backoff::Backoff,
-    shortage::is_shortage,
-    supervisor::{self, Job, Work},
-};
+use lictor_io::{backoff::Backoff, problems::Code, shortage::is_shortage, supervisor::Job};
 use lictor_raft::Raft;
 use lictor_rpc as rpc;
 
@@ -61,16 +57,6 @@ const REMOVAL_PAUSE: Duration = Duration::from_millis(200);
 const ADD_RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
 /// Longest pause between two attempts while other datacenters are known, so that the problem ends soon after a repair.
 const NEEDED_PAUSE_MAX: Duration = Duration::from_secs(10);
-const FIRST_JOIN: Work = Work {
-    kind: supervisor::Kind::Other,
-    failure: "this server has reached no other datacenter, so queries for their names fail",
-    advice: "check the addresses in retry_join_wan, and port 8302",
-};
-const ADD_OWN: Work = Work {
-    kind: supervisor::Kind::Other,
-    failure: "a server of this datacenter cannot be added to the gossip between datacenters, so its queries for their names may fail",
-    advice: "test port 8302 between the servers",
-};
 
 /// Starts gossip with this server as the only member. Returns `None` on a client agent, and if this gossip is disabled.
 /// `datacenter_id` is the ID of this server's datacenter, if it is known already.
@@ -148,7 +134,7 @@ pub async fn run(
             wan.join(
                 &settings,
                 server.datacenters(),
-                cluster.supervisor().job(&FIRST_JOIN),
+                cluster.supervisor().job(Code::WanNotJoined),
                 &join_failed,
                 &stop
             ),
@@ -156,7 +142,7 @@ pub async fn run(
                 cluster.members(),
                 server.datacenters(),
                 &settings,
-                cluster.supervisor().job(&ADD_OWN)
+                cluster.supervisor().job(Code::WanServerNotAdded)
             ),
             wan.follow_datacenters(server.datacenters(), server.raft(), &agent_tls),
             membership::log_changes(&wan.pool, &wan.name, &wan.counters, None, || {}),

@@ -6,7 +6,8 @@ use lictor_io::{
     clock::{self, next_round},
     file_watch::FileWatch,
     net::tls::{Certificate, Tls},
-    supervisor::{Kind, Supervisor, Work},
+    problems::Code,
+    supervisor::Supervisor,
     task::spawn_blocking,
     telemetry::Metric,
 };
@@ -20,16 +21,11 @@ const DAY_SECS: i64 = 24 * 60 * 60;
 /// Days before the end of a certificate at which a warning is logged, and 0 for an expired certificate.
 const WARNING_DAYS: [i64; 4] = [0, 1, 7, 30];
 
-const LOAD: Work = Work {
-    kind: Kind::Other,
-    failure: "this agent cannot use its changed certificates for TLS, and would not start with them",
-    advice: "correct the files",
-};
-
 /// Loads changed certificates, and logs warnings about their end. A server passes `agent_tls`, so that
 /// its own certificate is checked.
 pub async fn watch(tls: Arc<Tls>, agent_tls: Option<AgentTls>, supervisor: Supervisor) {
-    let (loads, mut in_use) = (supervisor.job(&LOAD), tls.current());
+    let loads = supervisor.job(Code::CertificatesNotLoaded);
+    let mut in_use = tls.current();
     let (mut files, mut warnings) = (FileWatch::default(), ExpiryWarnings::default());
     let mut invalid = None;
     loop {

@@ -14,11 +14,7 @@ use arc_swap::ArcSwap;
 use lictor_config::is_this_agent;
 use lictor_dns::{Recursor, RecursorProtocol, Settings};
 use lictor_io::{
-    clock::next_round,
-    mutex::lock,
-    net::name_servers,
-    plain_text,
-    supervisor::{Kind, Supervisor, Work},
+    clock::next_round, mutex::lock, net::name_servers, plain_text, problems::Code, supervisor::Supervisor,
     task::spawn_blocking,
 };
 
@@ -57,17 +53,6 @@ const RECURSORS_MAX: usize = 8;
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval for an agent without port 53, whose recursors never come from the file.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-const READ: Work = Work {
-    kind: Kind::Other,
-    failure: "/etc/resolv.conf cannot be read, so the recursors of this agent may be outdated",
-    advice: "let the agent read that file, or set `recursors`",
-};
-
-const CONNECTED: Work = Work {
-    kind: Kind::Other,
-    failure: "programs of this host no longer ask lictor, so they do not find services",
-    advice: "run `sudo lictor dns install -apply`, or -undo if that is intended",
-};
 
 impl Connection {
     pub fn parse(text: &str) -> Option<Connection> {
@@ -128,8 +113,8 @@ impl HostRecursors {
 
     /// Follows the changes of the file, and never returns.
     pub async fn watch(self: Arc<Self>, supervisor: Supervisor) {
-        let reads = supervisor.job(&READ);
-        let connected = supervisor.job(&CONNECTED);
+        let reads = supervisor.job(Code::ResolvConfUnreadable);
+        let connected = supervisor.job(Code::ResolverDisconnected);
         loop {
             next_round(if self.port_53().is_some() { READ_INTERVAL } else { CHECK_INTERVAL }).await;
             let recursors = self.clone();

@@ -1,7 +1,8 @@
 //! Describes the containers of this host for `lictor explain` and `lictor status`.
 
 use crate::shared::Shared;
-use lictor_api::http::{CONTAINER_NOTE, ContainerLabel, ExplainedContainer};
+use lictor_api::http::{ContainerLabel, ExplainedContainer};
+use lictor_io::problems::Code;
 use lictor_rpc::Problem;
 use lictor_sources::containers::{LabelReport, Report};
 
@@ -24,8 +25,7 @@ impl Shared {
     }
 
     pub(crate) fn notes_of_containers(&self) -> Vec<Problem> {
-        let text = "a container may not be registered as its labels say";
-        let general = Problem::new(CONTAINER_NOTE, &self.cluster.identity().node_name, text);
+        let general = Problem::new(Code::ContainerNote, &self.cluster.identity().node_name);
         let note = |(service, full_text): (String, String)| Problem {
             service: service.into(),
             full_text,

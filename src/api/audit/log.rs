@@ -24,7 +24,8 @@ use super::{
 use lictor_io::{
     clock,
     mutex::lock,
-    supervisor::{Job, Kind, Supervisor, Work},
+    problems::Code,
+    supervisor::{Job, Supervisor},
     task::spawn_blocking,
     telemetry::{Counter, LogFile, LogFileSettings, Metric},
 };
@@ -77,17 +78,6 @@ struct Writer {
 const BATCH_TIME: Duration = Duration::from_millis(20);
 /// Time after which written lines are synced, and after which a failed attempt is repeated.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-
-const WRITING: Work = Work {
-    kind: Kind::NotSaved,
-    failure: "the audit log cannot be written",
-    advice: "repair its disk, or set another lictor.audit.file and reload",
-};
-const COMPLETENESS: Work = Work {
-    kind: Kind::Other,
-    failure: "lines are missing in the audit log",
-    advice: "its lines with the event \"missing\" say when",
-};
 
 impl AuditLog {
     /// Returns whether new requests are recorded. This is all that a request costs while the log is off.
@@ -164,7 +154,8 @@ impl AuditLog {
 
     /// Writes the lines until `stop` is cancelled. Then it writes the remaining ones, and a last line.
     pub async fn run(self: Arc<Self>, supervisor: Supervisor, stop: CancellationToken) {
-        let (writing, completeness) = (supervisor.job(&WRITING), supervisor.job(&COMPLETENESS));
+        let writing = supervisor.job(Code::AuditLogNotSaved);
+        let completeness = supervisor.job(Code::AuditLinesMissing);
         let mut writer = Writer::default();
         while stop.run_until_cancelled(self.wait_for_work(&writer)).await.is_some() {
             let had_error = writer.error.is_some();

@@ -5,10 +5,7 @@ use std::{net::IpAddr, time::Duration};
 use tokio::{sync::watch, time::timeout};
 use tonic::Status;
 
-use lictor_io::{
-    net::tls::HandshakeLog,
-    supervisor::{Kind, Supervisor, Work},
-};
+use lictor_io::{net::tls::HandshakeLog, problems::Code, supervisor::Supervisor};
 
 #[derive(Default)]
 pub struct Quotas {
@@ -18,11 +15,6 @@ pub struct Quotas {
     latest_refusal: watch::Sender<String>,
 }
 
-const WORK: Work = Work {
-    kind: Kind::Other,
-    failure: "a limit of this agent has refused gRPC clients in the last 150 s, so they may lack instances",
-    advice: "raise the limit if it has a setting, or let the programs use an agent on their own host and share their channels",
-};
 /// Time for which a refusal is a problem of the agent. gRPC libraries try again after at most 144 s.
 const PROBLEM_TIME: Duration = Duration::from_secs(150);
 
@@ -47,7 +39,8 @@ impl Quotas {
 
     /// Makes recent refusals a problem of the agent. Never returns.
     pub async fn report(&self, supervisor: &Supervisor) {
-        let (job, mut refusals) = (supervisor.job(&WORK), self.latest_refusal.subscribe());
+        let job = supervisor.job(Code::GrpcClientsRefused);
+        let mut refusals = self.latest_refusal.subscribe();
         loop {
             if timeout(PROBLEM_TIME, refusals.changed()).await.is_ok() {
                 job.failed(&*refusals.borrow_and_update());

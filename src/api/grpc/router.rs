@@ -26,7 +26,7 @@ use crate::http::{
     counters::{Counters, Refused},
     request::{Api, Query},
     response::HttpError,
-    routing::{RateLimiter, access, rights},
+    routing::{RateLimiter, access, blocked, rights},
     settings::Settings,
 };
 use lictor_catalog::Secret;
@@ -168,7 +168,7 @@ impl Router {
             .http_path
             .into_iter()
             .chain([method.path])
-            .try_for_each(|path| access::may_ask(&settings, path, ""))?;
+            .try_for_each(|path| blocked::may_ask(&settings, path, ""))?;
         match method.traffic {
             Traffic::Dns => return Ok(()),
             Traffic::Write => access::may_write(&settings, client)?,

@@ -2,9 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Kind of the problems that are only notes about a container, such as a label without an effect.
-pub const CONTAINER_NOTE: &str = "container_note";
-
 /// A container, and what became of its labels.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

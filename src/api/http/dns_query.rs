@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::{
     request::Query,
     response::{HttpError, Reply},
-    routing::access,
+    routing::blocked,
     settings::Settings,
     transport::{ResponseBody, request_body, unread_body::SharedBody},
 };
@@ -35,7 +35,7 @@ pub async fn answer(
 ) -> Response<ResponseBody> {
     let allows_methods = matches!(*request.method(), Method::GET | Method::POST);
     let answered = async {
-        access::may_ask(&settings, PATH, "")?;
+        blocked::may_ask(&settings, PATH, "")?;
         let message = read_message(request, &settings).await?;
         match server.answer(&message, client).await {
             Some(response) if response.message.is_empty() => Err(HttpError::new(

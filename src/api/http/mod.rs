@@ -11,6 +11,7 @@
 //! - `v1`: handlers, in folders by subject
 //! - `response`: JSON, its caches, and status codes
 //!
+//! `status` computes the verdict about a datacenter, for its route and for `lictor status`.
 //! `page` is the web page, and `dns_query` is DNS over HTTPS. The tests in `reference` keep the manual equal to the routes.
 
 pub(crate) mod agent;
@@ -32,6 +33,7 @@ pub(crate) mod response;
 pub(crate) mod routing;
 pub(crate) mod settings;
 mod sign_in_codes;
+pub mod status;
 pub(crate) mod transport;
 pub(crate) mod v1;
 
@@ -40,7 +42,7 @@ pub use agent::{
     Pending,
 };
 pub use backup_status::{BackupStatus, LastBackup, UploadStatus};
-pub use containers::{CONTAINER_NOTE, ContainerInstance, ContainerLabel, ExplainedContainer};
+pub use containers::{ContainerInstance, ContainerLabel, ExplainedContainer};
 pub use counters::{Counters, Refused};
 pub use forwarding::forward_handler::ForwardHandler;
 pub use health_history::{

@@ -13,7 +13,8 @@ use lictor_config::{AddressSource, Config};
 use lictor_io::{
     atomic_file,
     net::{has_address, own_addresses, source_for},
-    supervisor::{Kind, Supervisor, Work},
+    problems::Code,
+    supervisor::Supervisor,
 };
 
 /// Follows the address of one agent.
@@ -34,11 +35,6 @@ const INTERFACE_WAIT: Duration = Duration::from_secs(60);
 /// Addresses for documentation, which only a default route covers. Nothing is sent to them.
 const INTERNET: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
-const LOST: Work = Work {
-    kind: Kind::Other,
-    failure: "the host has lost the address of this agent, so other agents cannot reach it",
-    advice: "check the network of this host",
-};
 
 impl AddressWatch {
     pub fn new(config: &Config, data_dir: &Path) -> AddressWatch {
@@ -72,7 +68,7 @@ impl AddressWatch {
         if self.source == AddressSource::Configured {
             return std::future::pending().await;
         }
-        let job = supervisor.job(&LOST);
+        let job = supervisor.job(Code::AddressLost);
         loop {
             sleep(CHECK_INTERVAL).await;
             match self.find() {

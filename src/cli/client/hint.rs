@@ -60,6 +60,11 @@ impl Hint {
         }
     }
 
+    /// Shows the hint whatever the responses were.
+    pub fn request(&self) {
+        self.is_needed.set(true);
+    }
+
     /// Adds the hint to the outcome of its command.
     pub fn follow(&self, outcome: Outcome) -> Outcome {
         let Some(hint) = self.text.get().filter(|_| self.is_needed.get()) else { return outcome };

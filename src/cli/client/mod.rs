@@ -441,6 +441,11 @@ impl Client {
         self.omits_hidden_warning.set(true);
     }
 
+    /// Explains the choice of the token after the command, because the token may read nothing.
+    pub fn show_token_hint(&self) {
+        self.hint.request();
+    }
+
     /// Returns what the agent of this host waits for. This counts only if it does not respond.
     pub fn standby(&self) -> Option<&str> {
         self.standby.as_deref()

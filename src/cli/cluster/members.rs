@@ -1,10 +1,7 @@
 //! `lictor members`, `join`, `leave` and `force-leave`: list and change the members of the cluster.
 
-use std::collections::BTreeMap;
-
 use clap::Args;
 use regex::Regex;
-use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{
@@ -14,6 +11,7 @@ use crate::{
     output::{OutputFormat, print, print_error, print_json, table},
 };
 use lictor_admission::InvitationLine;
+use lictor_api::http::status::Member;
 
 #[derive(Args)]
 pub struct Members {
@@ -58,53 +56,23 @@ pub struct ForceLeave {
     node: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Member {
-    pub name: String,
-    addr: String,
-    port: u16,
-    tags: BTreeMap<String, String>,
-    status: u64,
-}
-
-impl Member {
-    pub fn tag(&self, name: &str) -> &str {
-        self.tags.get(name).map_or("", String::as_str)
-    }
-
-    pub fn is_server(&self) -> bool {
-        self.tag("role") == "consul"
-    }
-
-    pub fn status(&self) -> &'static str {
-        status_name(Some(self.status))
-    }
-
-    /// Returns the address of the member with one of its ports.
-    pub fn address(&self, port: &str) -> String {
-        let ip = &self.addr;
-        if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
-    }
-
-    /// Returns the last columns of the table without `-detailed`.
-    fn columns(&self) -> String {
-        let or = |text: &'static str, tag: &'static str| match self.tag(tag) {
-            "" => text,
-            _ => self.tag(tag),
-        };
-        let build = self.tag("build").split(':').next().unwrap_or_default();
-        let (kind, segment) = match self.is_server() {
-            true => ("server", "<all>"),
-            false => ("client", or("<default>", "segment")),
-        };
-        format!(
-            "{kind}\t{build}\t{}\t{}\t{}\t{segment}",
-            self.tag("vsn"),
-            self.tag("dc"),
-            or("default", "ap")
-        )
-    }
+/// Returns the last columns of the table without `-detailed`.
+fn columns(member: &Member) -> String {
+    let or = |text: &'static str, tag: &'static str| match member.tag(tag) {
+        "" => text,
+        _ => member.tag(tag),
+    };
+    let build = member.tag("build").split(':').next().unwrap_or_default();
+    let (kind, segment) = match member.is_server() {
+        true => ("server", "<all>"),
+        false => ("client", or("<default>", "segment")),
+    };
+    format!(
+        "{kind}\t{build}\t{}\t{}\t{}\t{segment}",
+        member.tag("vsn"),
+        member.tag("dc"),
+        or("default", "ap")
+    )
 }
 
 pub async fn members(client: Client, arguments: Members) -> Outcome {
@@ -121,7 +89,7 @@ pub async fn members(client: Client, arguments: Members) -> Outcome {
     // A client agent is not in the pool of all datacenters, and responds with `null`.
     let members: Option<Vec<Value>> = response.read().context("Error retrieving members")?;
     let mut members = members.unwrap_or_default();
-    members.retain(|member| status.is_match(status_name(member["Status"].as_u64())));
+    members.retain(|member| status.is_match(Member::status_name(member["Status"].as_u64())));
     if members.is_empty() {
         return Err(Failure::silent(2));
     }
@@ -131,25 +99,15 @@ pub async fn members(client: Client, arguments: Members) -> Outcome {
     }
     let mut members: Vec<Member> = serde_json::from_value(members).context("Error retrieving members")?;
     members.sort_by(|a, b| (!a.is_server(), &a.name).cmp(&(!b.is_server(), &b.name)));
-    let columns = if arguments.detailed { "Tags" } else { "Type\tBuild\tProtocol\tDC\tPartition\tSegment" };
-    let mut lines = vec![format!("Node\tAddress\tStatus\t{columns}")];
+    let titles = if arguments.detailed { "Tags" } else { "Type\tBuild\tProtocol\tDC\tPartition\tSegment" };
+    let mut lines = vec![format!("Node\tAddress\tStatus\t{titles}")];
     lines.extend(members.iter().map(|member| {
         let Member { name, port, tags, .. } = member;
         let tags = tags.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",");
-        let columns = if arguments.detailed { tags } else { member.columns() };
+        let columns = if arguments.detailed { tags } else { columns(member) };
         format!("{name}\t{}\t{}\t{columns}", member.address(&port.to_string()), member.status())
     }));
     print(table(&lines))
-}
-
-fn status_name(status: Option<u64>) -> &'static str {
-    match status {
-        Some(1) => "alive",
-        Some(2) => "leaving",
-        Some(3) => "left",
-        Some(4) => "failed",
-        _ => "none",
-    }
 }
 
 pub async fn join(client: Client, Join { wan, addresses }: Join) -> Outcome {

@@ -36,13 +36,13 @@ use super::{
     client::{Client, Request, block_on},
     dns::install,
     failure::{Failure, Outcome},
-    inspect::problems::Problem,
     output::{print_error, report},
 };
 use lictor_admission::{
     InvitationLine,
     secrets::{HostKey, KEY_FILE},
 };
+use lictor_api::http::status::Problem;
 use lictor_catalog::HostRole;
 use lictor_config::{AddressSource, Config, Flags, UNPROTECTED_KEY, load, parse_flags};
 use lictor_io::{atomic_file, host, net::reachable_address};

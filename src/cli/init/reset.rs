@@ -20,7 +20,6 @@ use super::{
 };
 use crate::{
     client::{Client, Request, block_on},
-    cluster::members::Member,
     dns::install,
     failure::{Failure, Outcome},
     output::{print_error, report},
@@ -30,6 +29,7 @@ use lictor_admission::{
     decide::remove::{LeaveError, Voter, check_leave},
     standing::COPY_FILE,
 };
+use lictor_api::http::status::Member;
 use lictor_cluster::data_dir::{BACKUPS_DIRECTORY, DataDir};
 use lictor_config::Config;
 use lictor_io::{

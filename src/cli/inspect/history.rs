@@ -7,7 +7,9 @@ use crate::{
     failure::{Failure, Outcome, ResultExt},
     output::{count, print, print_json, table},
 };
-use lictor_api::http::{CheckHistory, CheckList, Gap, InstanceHistory, InstanceList, Outage, Time};
+use lictor_api::http::{
+    CheckHistory, CheckList, Gap, InstanceHistory, InstanceList, Outage, Time, status::ServiceHealth,
+};
 use lictor_catalog::{ChangeCause, Level};
 
 /// Time limit for the request that only adds times to a response. After it, they are left out.
@@ -33,9 +35,10 @@ pub async fn read_checks(client: &Client, services: &[&str], datacenter: Option<
 
 /// Describes the checks of a service, such as `critical on ash since 03:12:07; flapping: 14 changes in 10 minutes`.
 /// `None` if they neither fail nor flap.
-pub fn summary(all: &[CheckHistory], service: &str, now: Time) -> Option<String> {
-    let checks = Vec::from_iter(all.iter().filter(|check| check.service.eq_ignore_ascii_case(service)));
-    let (failure, flapping) = (first_failure(&checks), most_flapping(&checks));
+pub fn summary(all: &[CheckHistory], service: &ServiceHealth, now: Time) -> Option<String> {
+    let checks = Vec::from_iter(all.iter().filter(|check| check.service.eq_ignore_ascii_case(&service.name)));
+    let failure = service.cause.as_ref();
+    let flapping = most_flapping(&checks);
     let failure_text = failure.map(|first| {
         let has_others = checks.iter().any(|check| check.status == first.status && check.node != first.node);
         let others = if has_others { ", and on other nodes" } else { "" };

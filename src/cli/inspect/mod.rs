@@ -1,11 +1,9 @@
 //! Commands that show the state of an agent and of its datacenter, and change nothing.
 
-mod agent_versions;
 pub mod events;
 pub mod history;
 pub mod info;
 pub mod monitor;
 mod past_events;
-pub mod problems;
 pub mod status;
 pub mod version;

@@ -25,7 +25,8 @@ use crate::replica::{Feed, Replica};
 use lictor_catalog::Text;
 use lictor_io::{
     mutex::lock,
-    supervisor::{self, Job, Kind, Supervisor, Work},
+    problems::Code,
+    supervisor::{self, Job, Supervisor},
     task::spawn,
     telemetry::{Counter, Metric},
 };
@@ -111,11 +112,6 @@ pub enum DatacenterError {
     Unreachable,
 }
 
-const CONTACT: Work = Work {
-    kind: Kind::DatacenterUnreachable,
-    failure: "this server cannot reach another datacenter and has no replica of it, so queries for its names fail",
-    advice: "test ports 8300 and 8302 of its servers, or remove them with `lictor force-leave -wan NAME.DATACENTER`",
-};
 const NOT_IN_GOSSIP: &str = "gossip reaches none of its servers";
 
 /// Maximum number of reads in progress for one datacenter. Further ones fail at once.
@@ -287,7 +283,7 @@ impl Datacenters {
             feed: Mutex::default(),
             names: self.names.clone(),
             restored: Mutex::default(),
-            contact: supervisor.job(&CONTACT),
+            contact: supervisor.job(Code::DatacenterUnreachable),
             supervisor,
         })
     }

@@ -26,7 +26,8 @@ use crate::{
 use lictor_catalog::Text;
 use lictor_io::{
     atomic_file,
-    supervisor::{Job, Kind, Supervisor, Work},
+    problems::Code,
+    supervisor::{Job, Supervisor},
     task::{spawn, spawn_blocking},
 };
 use lictor_rpc as rpc;
@@ -74,11 +75,6 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(300);
 /// may not know all of them yet.
 const MISSING_MAX: Duration = Duration::from_secs(600);
 const NAMES: &str = "names.json";
-const STORE_NAMES: Work = Work {
-    kind: Kind::NotSaved,
-    failure: "this agent cannot store the names of the other datacenters, so a restart would forget those that are down",
-    advice: "free some space in its data directory, or repair the disk",
-};
 
 impl DatacenterReplicas {
     /// Adds the datacenters that were known before the start. `folder` is the data directory, if there is one.
@@ -114,7 +110,7 @@ impl DatacenterReplicas {
 
     /// Loads the stored replicas, starts and drops replicas until `stop`, and then stores them.
     pub async fn run(mut self, supervisor: Supervisor, stop: CancellationToken) {
-        let stores = supervisor.job(&STORE_NAMES);
+        let stores = supervisor.job(Code::DatacenterNamesNotSaved);
         self.supervisor = supervisor;
         for datacenter in self.datacenters.by_distance() {
             if self.path(datacenter.name()).is_some_and(|path| path.exists()) {

@@ -29,11 +29,7 @@ use crate::{
 use lictor_catalog::{
     ACLS, Answer, AnyRecord, Command, Export, RecordKey, Row, Subscribe, Table, Text, Topic, Watcher,
 };
-use lictor_io::{
-    backoff::Backoff,
-    mutex::lock,
-    supervisor::{Job, Kind, Work},
-};
+use lictor_io::{backoff::Backoff, mutex::lock, problems::Code, supervisor::Job};
 use lictor_raft::encoded::{decode_export, row_bytes};
 
 /// Copies tables of the primary datacenter. Clones share the status, which is that of the ACLs.
@@ -88,17 +84,6 @@ struct Progress {
     /// The command version for which the objects were requested.
     version: u32,
 }
-
-const COPY_ACLS: Work = Work {
-    kind: Kind::ReplicaLags,
-    failure: "the leader cannot copy the tokens, policies and roles of the primary datacenter, so changes of rights do not apply here",
-    advice: "test the connection to that datacenter, and give acl.tokens.replication of the servers the rule acl = \"write\"",
-};
-const COPY_ENTRIES: Work = Work {
-    kind: Kind::ReplicaLags,
-    failure: "the leader cannot copy from the primary datacenter, so intentions and config entries may be outdated",
-    advice: "test the connection to that datacenter, and the rights of acl.tokens.replication of the servers",
-};
 
 /// How long a request waits for a change.
 const WAIT: Duration = Duration::from_secs(60);
@@ -167,7 +152,8 @@ impl FromPrimary {
     async fn copy_changes(&self, term: &Term) {
         let (mut copied, mut failures) = (Progress::default(), 0);
         let mut next = Instant::now();
-        let job = term.job(if self.name == ACLS { &COPY_ACLS } else { &COPY_ENTRIES });
+        let job =
+            term.job(if self.name == ACLS { Code::AclsNotCopied } else { Code::ConfigEntriesNotCopied });
         let mut token_changes = self.tokens.subscribe();
         let mut restores = Watcher::new(term, vec![Topic::Everything]);
         loop {

@@ -4,7 +4,8 @@ use std::{mem::discriminant, sync::Arc};
 
 use lictor_catalog::{Catalog, Command, Key, Reply, Subscribe, Subscription, Topic, fold};
 use lictor_io::{
-    supervisor::{Job, Kind, Supervisor, Work},
+    problems::Code,
+    supervisor::{Job, Supervisor},
     task::spawn,
 };
 use lictor_raft::{Leadership, ProposeError, Raft};
@@ -20,12 +21,6 @@ pub struct Term {
     writes: Job,
 }
 
-const WRITES: Work = Work {
-    kind: Kind::Other,
-    failure: "the leader cannot write its own changes, such as failed members or expired sessions",
-    advice: "look at the disks and the load of the servers",
-};
-
 impl Term {
     pub fn new(raft: Raft, number: u64) -> Term {
         Term::supervised(raft, number, Supervisor::default())
@@ -33,12 +28,12 @@ impl Term {
 
     /// Returns the leadership for the duties, which repeat what fails.
     pub fn supervised(raft: Raft, number: u64, supervisor: Supervisor) -> Term {
-        Term { raft, number, writes: supervisor.job(&WRITES), supervisor }
+        Term { raft, number, writes: supervisor.job(Code::LeaderWritesFail), supervisor }
     }
 
     /// Returns a job for a duty that can fail in other ways than by a write.
-    pub fn job(&self, work: &'static Work) -> Job {
-        self.supervisor.job(work)
+    pub fn job(&self, code: Code) -> Job {
+        self.supervisor.job(code)
     }
 
     /// Returns the current leadership. `None` if this server does not lead.

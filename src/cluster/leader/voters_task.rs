@@ -26,8 +26,9 @@ use lictor_catalog::{Autopilot, Command, SetAutopilot, Subscribe, Target, Text, 
 use lictor_gossip::{Members, Pool, Status};
 use lictor_io::{
     mutex::lock,
+    problems::Code,
     random,
-    supervisor::{Cause, Job, Kind, Work},
+    supervisor::{Cause, Job},
     task::SpawnBoxed,
 };
 use lictor_raft::{Change, Peer, ProposeError, Raft};
@@ -50,19 +51,6 @@ pub struct VotersTask {
     /// The block `autopilot` in the configuration of this server, if there is one.
     pub configured: Arc<OnceLock<Autopilot>>,
 }
-
-const ADD: Work = Work {
-    kind: Kind::ServerUnhealthy,
-    failure: "this server is alive in gossip, but the leader cannot add it, so it does not vote",
-    advice: "test its port 8300, and make sure that it has the certificate of a server (`lictor tls cert create -server`)",
-};
-const QUORUM: Work =
-    Work { kind: Kind::ServerUnhealthy, failure: "only two servers vote", advice: "add a third one" };
-const CHANGE: Work = Work {
-    kind: Kind::ServerUnhealthy,
-    failure: "the leader cannot change which servers vote",
-    advice: "see `lictor operator raft list-peers` and the log of the leader",
-};
 
 /// Pause after a failed change.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -95,7 +83,9 @@ impl VotersTask {
         let datacenter_id = self.datacenter_id(&term).await;
         let mut voters = Voters::new(raft.id(), self.node_id, Instant::now().into_std());
         let mut answers = JoinSet::new();
-        let (add, quorum, changes) = (term.job(&ADD), term.job(&QUORUM), term.job(&CHANGE));
+        let add = term.job(Code::ServerNotAdded);
+        let quorum = term.job(Code::OnlyTwoVoters);
+        let changes = term.job(Code::VotersNotChanged);
         // Why servers have not answered their last request.
         let mut errors = BTreeMap::new();
         // Name of the last server that was removed after a failure. It is kept only while two servers vote.

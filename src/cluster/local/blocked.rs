@@ -14,13 +14,8 @@ use lictor_catalog::{
 };
 use lictor_io::{
     mutex::lock,
-    supervisor::{Cause, Job, Kind, Work},
-};
-
-const WORK: Work = Work {
-    kind: Kind::RegistrationBlocked,
-    failure: "access control blocks a registration of this agent",
-    advice: "grant the right to its token, or use another token",
+    problems::Code,
+    supervisor::{Cause, Job},
 };
 
 /// Interval at which the tokens are checked. A client agent asks a server only when its cached rights are too old.
@@ -37,7 +32,7 @@ pub(super) struct Blocked<'a> {
 
 impl<'a> Blocked<'a> {
     pub fn new(registrations: &'a Registrations) -> Self {
-        let job = registrations.cluster.supervisor().job(&WORK);
+        let job = registrations.cluster.supervisor().job(Code::RegistrationDenied);
         Blocked { registrations, job, expected: Mutex::default() }
     }
 

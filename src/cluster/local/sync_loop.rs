@@ -28,7 +28,7 @@ use lictor_catalog::{
     Watcher, fold,
 };
 use lictor_check::CheckUpdate;
-use lictor_io::supervisor::{Kind, Work};
+use lictor_io::problems::Code;
 use lictor_rpc::{Attribution, CallError};
 
 /// Interval at which services that are critical for too long are removed.
@@ -39,12 +39,6 @@ const LEADER_WAIT_MIN: Duration = Duration::from_secs(1);
 const APPLY_WAIT: Duration = Duration::from_secs(2);
 /// Minimum time between two log messages about failed requests.
 const LOG_INTERVAL: Duration = Duration::from_secs(15);
-
-const WORK: Work = Work {
-    kind: Kind::Other,
-    failure: "this agent cannot write its registrations to the catalog, so DNS may have old ones",
-    advice: "look at the servers, and at acl.tokens.agent if access is denied",
-};
 
 /// Time after the start of an invited agent in which failed reads are not logged. It may have no certificate yet, and a
 /// server may not have received its token.
@@ -372,7 +366,7 @@ pub fn run(
 
 async fn anti_entropy_loop(registrations: &Registrations, blocked: &Blocked<'_>) {
     let Registrations { cluster, state, .. } = registrations;
-    let job = cluster.supervisor().job(&WORK);
+    let job = cluster.supervisor().job(Code::RegistrationsNotSynced);
     let (mut schedule, mut sync) = (Schedule::new(now()), SyncState::default());
     let mut changed = state.changes.subscribe();
     let next_restore = || match cluster.raft() {

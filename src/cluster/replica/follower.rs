@@ -23,7 +23,6 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use self::save::SAVE;
 use super::{
     file::{self, Label, Stored},
     retention::Retention,
@@ -36,7 +35,9 @@ use lictor_catalog::{
     Catalog, CoordinatesVersion, Digester, Journal, Key, ReadScope, RowKey, Secret, Subscribe, Subscription,
     Text, Topic,
 };
-use lictor_io::{mutex::lock, supervisor::Supervisor, task::spawn_blocking, telemetry::Metric};
+use lictor_io::{
+    mutex::lock, problems::Code, supervisor::Supervisor, task::spawn_blocking, telemetry::Metric,
+};
 use lictor_raft::{
     encoded::replica_row_bytes,
     publish::{Published, Publisher, Waiters},
@@ -283,7 +284,7 @@ impl Replica {
     }
 
     pub(crate) async fn run_supervised(self, supervisor: Supervisor, stop: CancellationToken) {
-        let saves = supervisor.job(&SAVE);
+        let saves = supervisor.job(Code::ReplicaNotSaved);
         if self.0.settings.bytes_max > 0 {
             self.use_stored();
             tokio::select! {

@@ -13,13 +13,8 @@ use super::Server;
 use crate::agent_node::{is_claimed_by, is_of_agent};
 use lictor_catalog::{Catalog, Key, Subscribe, Table, Topic, Watcher, fold_key};
 use lictor_gossip::{Member, Members, Status};
-use lictor_io::supervisor::{Cause, Kind, Work};
+use lictor_io::{problems::Code, supervisor::Cause};
 
-const WORK: Work = Work {
-    kind: Kind::Other,
-    failure: "a member was removed, or was not invited with its name and role, so the leader ignores it",
-    advice: "stop or correct its agent, and change the gossip key if you cannot",
-};
 /// Least time between two comparisons, each of which reads all members.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -28,7 +23,7 @@ impl Server {
     pub(super) async fn follow_invited_members(self: Arc<Self>, counted: watch::Sender<Members>) {
         let (mut members, mut leadership) = (self.members.clone(), self.raft.leadership());
         let mut watcher = Watcher::new(&self.raft, vec![Table::AclTokens.topic(), Topic::Nodes]);
-        let job = self.supervisor.job(&WORK);
+        let job = self.supervisor.job(Code::MemberNotInvited);
         let mut before = Members::default();
         loop {
             let current = members.borrow_and_update().clone();

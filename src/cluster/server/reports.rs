@@ -28,8 +28,6 @@ pub enum Reporter {
     Server(Uuid),
 }
 
-/// Kind of the problem that two agents have the identity of one host.
-pub const HOST_COPIED: &str = "host_copied";
 /// Interval at which an agent repeats its report while it has problems.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Age at which the report of an agent is forgotten.
@@ -67,11 +65,10 @@ pub fn shorten<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> Vec<Probl
     let mut by_kind: BTreeMap<&str, (Vec<&Problem>, usize)> = BTreeMap::new();
     for problem in problems {
         let (first, others) = by_kind.entry(&problem.kind).or_default();
-        match counted(problem) {
-            Some(count) => *others = others.saturating_add(count),
-            None if first.contains(&problem) => {}
-            None if first.len() < SAME_KIND_MAX => first.push(problem),
-            None => *others = others.saturating_add(1),
+        match problem.omitted {
+            0 if first.iter().any(|known| known.is_same(problem)) => {}
+            0 if first.len() < SAME_KIND_MAX => first.push(problem),
+            count => *others = others.saturating_add(count.max(1)),
         }
     }
     let clean = |text: &str| -> String {
@@ -81,32 +78,35 @@ pub fn shorten<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> Vec<Probl
     for (kind, (first, others)) in by_kind.into_iter().take(KINDS_MAX) {
         short.extend(first.into_iter().map(|problem| Problem {
             kind: clean(kind).into(),
+            code: clean(&problem.code).into(),
             node: clean(&problem.node).into(),
             service: clean(&problem.service).into(),
             text: clean(&problem.text),
             full_text: clean(&problem.full_text),
+            omitted: 0,
         }));
         let text = format!("{others}{FURTHER}");
-        short.extend((others > 0).then(|| Problem { kind: clean(kind).into(), text, ..Problem::default() }));
+        short.extend((others > 0).then(|| Problem {
+            kind: clean(kind).into(),
+            text,
+            omitted: others,
+            ..Problem::default()
+        }));
     }
     short
 }
 
-/// Text of the entry for the problems that are left out, after their number.
+/// Text of the entry for the problems that are left out, after their number. Agents of 0.2.0 parse it.
 const FURTHER: &str = " more of this kind; `lictor status` on each host lists all of its own";
-
-/// Returns the number in the entry for the problems that were left out. `None` for other entries.
-fn counted(problem: &Problem) -> Option<usize> {
-    problem.text.strip_suffix(FURTHER)?.parse().ok()
-}
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::now;
+    use lictor_io::problems::Code;
 
-    fn problem(kind: &'static str, node: &str) -> Problem {
-        Problem::new(kind, &node.into(), "it fails")
+    fn problem(code: Code, node: &str) -> Problem {
+        Problem::new(code, &node.into())
     }
 
     fn nodes(problems: Vec<Problem>) -> Vec<String> {
@@ -117,9 +117,9 @@ mod tests {
     fn report_ends_with_an_empty_one_or_without_a_repetition() {
         let (mut reports, start) = (Reports::default(), now());
         for node in ["ash", "oak"] {
-            reports.put(Reporter::Agent(node.into()), vec![problem("not_saved", node)], start);
+            reports.put(Reporter::Agent(node.into()), vec![problem(Code::ReplicaNotSaved, node)], start);
         }
-        let passed_on = vec![problem("not_saved", "oak"), problem("not_saved", "elm")];
+        let passed_on = vec![problem(Code::ReplicaNotSaved, "oak"), problem(Code::ReplicaNotSaved, "elm")];
         reports.put(Reporter::Server(Uuid::nil()), passed_on, start);
         assert_eq!(nodes(reports.list(true, start)), ["ash", "oak", "elm"]);
         assert_eq!(nodes(reports.list(false, start)), ["ash", "oak"]);
@@ -130,12 +130,13 @@ mod tests {
 
     #[test]
     fn many_problems_of_one_kind_are_counted_and_hide_no_other_kind() {
-        let many: Vec<Problem> = (0..500).map(|n| problem("dns_token_invalid", &format!("n{n}"))).collect();
+        let many: Vec<Problem> =
+            (0..500).map(|n| problem(Code::DnsTokenRejected, &format!("n{n}"))).collect();
         let (first, second) = many.split_at(200);
-        let other = Problem::new("not_saved", &"ash".into(), "\x1b[2J".repeat(1000));
+        let other = Problem::with_text(Code::ReplicaNotSaved, &"ash".into(), "\x1b[2J".repeat(1000));
         let at_leader = shorten(&[shorten(first), shorten(second), vec![other]].concat());
         assert_eq!(at_leader.len(), SAME_KIND_MAX + 2);
-        assert_eq!(counted(&at_leader[SAME_KIND_MAX]), Some(490));
+        assert_eq!(at_leader[SAME_KIND_MAX].omitted, 490);
         assert_eq!(at_leader[SAME_KIND_MAX + 1].text, " [2J".repeat(250));
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 use super::{
     Server,
     health::{HealthSummary, ReportedHealth, ServerStatus},
-    reports::{HOST_COPIED, Reporter},
+    reports::Reporter,
 };
 use crate::{
     clock::now,
@@ -14,7 +14,7 @@ use crate::{
     server_member::server_members,
 };
 use lictor_catalog::{COMMAND_VERSION, Subscribe, Text, fold_key};
-use lictor_io::{clock, mutex::lock};
+use lictor_io::{clock, mutex::lock, problems::Code};
 use lictor_raft as raft;
 use lictor_raft::{Leadership, ServerId};
 use lictor_rpc as rpc;
@@ -83,10 +83,9 @@ impl Server {
 
     /// Stores the problem that the agent at `address` is a copy of a host. `sender` is the source of its connection.
     pub fn report_copy(&self, node: &Text, address: IpAddr, sender: IpAddr) {
-        let text = format!(
-            "the agent at {address} is refused, because it runs on a copy of this host's disk; run `sudo lictor reset` there, and invite it as a new host"
-        );
-        let problems = vec![rpc::Problem::new(HOST_COPIED, node, text)];
+        let text =
+            format!("the agent at {address} is refused, because it runs on a copy of this host's disk");
+        let problems = vec![rpc::Problem::with_summary(Code::HostCopied, node, text)];
         lock(&self.duties.voters.reports).put(Reporter::Copy(fold_key(node), sender), problems, now());
     }
 

@@ -7,7 +7,10 @@ use ring::digest::{Context, SHA256};
 
 use super::{agent::AgentTokens, purpose::TokenPurpose};
 use lictor_catalog::{Catalog, Secret, Subscribe};
-use lictor_io::supervisor::{Job, Kind, Supervisor, Work};
+use lictor_io::{
+    problems::Code,
+    supervisor::{Job, Supervisor},
+};
 use lictor_raft::Raft;
 
 /// The token for DNS of this agent. Clones share it.
@@ -43,16 +46,10 @@ pub fn valid_elsewhere(catalog: &Catalog, secret: Secret) -> Secret {
     if is_local { Secret::default() } else { secret }
 }
 
-const WORK: Work = Work {
-    kind: Kind::DnsTokenInvalid,
-    failure: "DNS queries for the catalog fail, because the servers reject the token for DNS",
-    advice: "set a valid one with `lictor acl set-agent-token dns`, and in the configuration",
-};
-
 impl DnsToken {
     /// Returns the job of a loop that notices if this token is invalid.
     pub(crate) fn job(&self, supervisor: &Supervisor) -> Job {
-        supervisor.job(&WORK)
+        supervisor.job(Code::DnsTokenRejected)
     }
 
     /// Describes a rejection for that job.

@@ -53,7 +53,8 @@ use lictor_io::{
     clock::{self, now},
     mutex::lock,
     net::{self, Accept},
-    supervisor::{Cause, Job, Kind, Work},
+    problems::Code,
+    supervisor::{Cause, Job},
 };
 
 /// Maximum size of a packet including encryption. It is small enough to avoid IP fragmentation.
@@ -78,12 +79,6 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const PUBLISH_INTERVAL_PER_MEMBER: Duration = Duration::from_millis(1);
 /// Longest time for which a change of the members waits for further ones.
 const PUBLISH_INTERVAL_MAX: Duration = Duration::from_millis(500);
-
-const IMPOSTOR: Work = Work {
-    kind: Kind::Other,
-    failure: "an agent has the gossip key, but cannot prove its name, so the leader ignores it",
-    advice: "stop or invite it; if a stranger runs it, remove the host from which it has the key, or run `lictor rotate`",
-};
 
 /// All state of a running pool.
 pub struct Driver {
@@ -232,8 +227,8 @@ impl Driver {
             admitted,
             keys: KeyringOperations::new(settings.encryption.keyring),
             has_journal: journal.is_some(),
-            saves: shared.supervisor.job(&persist::SAVE),
-            impostors: shared.supervisor.job(&IMPOSTOR),
+            saves: shared.supervisor.job(Code::MembersNotSaved),
+            impostors: shared.supervisor.job(Code::MemberNotVerified),
             journal,
             unsaved: Vec::new(),
             save_at: None,

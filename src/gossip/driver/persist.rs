@@ -12,10 +12,7 @@ use tokio::{task::JoinError, time::timeout_at};
 
 use super::{Driver, TaskResult, now};
 use crate::{driver::interface::EndReason, member_journal::MemberJournal, settings::JournalEntry};
-use lictor_io::{
-    supervisor::{Kind, Work},
-    task::{SpawnBoxed, spawn_blocking},
-};
+use lictor_io::task::{SpawnBoxed, spawn_blocking};
 
 /// Interval at which changes are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,12 +21,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Maximum number of unsaved changes while the disk does not respond; further ones are dropped.
 const UNSAVED_MAX: usize = 1 << 16;
 const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(2);
-
-pub(super) const SAVE: Work = Work {
-    kind: Kind::NotSaved,
-    failure: "this agent cannot save the members of the gossip pool, so its next start may not find them",
-    advice: "free some space in its data directory, or repair the disk",
-};
 
 impl Driver {
     /// Starts work that accesses the disk. The driver receives its result or its panic.

@@ -5,7 +5,6 @@ use std::fmt;
 use tokio::time::Instant;
 
 use crate::{Raft, elections::progress::Obstacle, storage::activity::HANG_TIME};
-use lictor_io::supervisor::{Kind, Work};
 
 /// Why this server has been unable to write for so long that an operator must act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,12 +15,6 @@ enum Cause {
     DiskHangs,
     Leader(Obstacle),
 }
-
-pub(crate) const WRITES: Work = Work {
-    kind: Kind::Other,
-    failure: "writes through this server keep failing",
-    advice: "look at the disks of the servers, and test whether large packets pass between them",
-};
 
 impl Raft {
     /// Returns why this server cannot write, if its disk hangs, or if it leads and no other server could replace it.

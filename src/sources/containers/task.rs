@@ -16,22 +16,7 @@ use crate::{
     plan::{Step, plan},
 };
 use lictor_cluster::{Cluster, local::Registrations, now};
-use lictor_io::{
-    backoff::Backoff,
-    net::Stream,
-    supervisor::{Job, Kind, Work},
-};
-
-const ENGINE: Work = Work {
-    kind: Kind::SourceLags,
-    failure: "this agent cannot follow its container engine, so DNS may have old containers",
-    advice: "start the engine, or set lictor.containers.socket",
-};
-const LABELS: Work = Work {
-    kind: Kind::RegistrationBlocked,
-    failure: "a container cannot be registered as its labels say",
-    advice: "correct its labels, or give it the label SERVICE_IGNORE=true",
-};
+use lictor_io::{backoff::Backoff, net::Stream, problems::Code, supervisor::Job};
 
 const RETRIES: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_secs(2));
 /// Interval at which all containers are listed and inspected, in case an event was missed.
@@ -73,8 +58,8 @@ pub fn follow(
         let mut follower = Follower {
             tracker: Tracker::new(settings.clone(), cluster.identity().advertise),
             registrations,
-            job: cluster.supervisor().job(&ENGINE),
-            faults: Faults::new(cluster.supervisor().job(&LABELS)),
+            job: cluster.supervisor().job(Code::ContainerEngineUnreachable),
+            faults: Faults::new(cluster.supervisor().job(Code::ContainerLabelsInvalid)),
             reports,
             first_list_due: Some(Instant::now() + FIRST_LIST_WAIT),
             failures: 0,

@@ -21,29 +21,11 @@ use super::{
 use crate::faults::Faults;
 use lictor_catalog::{Command, PORTS_VERSION, RowKey, Subscribe, Table, Text, Topic, WakeReason, Watcher};
 use lictor_cluster::{Cluster, Term};
-use lictor_io::supervisor::{Cause, Job, Kind, Work};
+use lictor_io::{
+    problems::Code,
+    supervisor::{Cause, Job},
+};
 use lictor_raft::{Leadership, Raft};
-
-const API: Work = Work {
-    kind: Kind::SourceLags,
-    failure: "the leader cannot follow a Kubernetes cluster, so DNS keeps its last known instances",
-    advice: "look at its API server, and at the kubeconfig and the rights of lictor",
-};
-const WRITES: Work = Work {
-    kind: Kind::SourceLags,
-    failure: "the leader cannot write the instances of a Kubernetes cluster",
-    advice: "look at the servers, and at lictor.kubernetes.name",
-};
-const SERVICES: Work = Work {
-    kind: Kind::RegistrationBlocked,
-    failure: "a Kubernetes service is not copied as it wants",
-    advice: "correct the service, or the block lictor.kubernetes",
-};
-const ABANDONED: Work = Work {
-    kind: Kind::SourceLags,
-    failure: "DNS has instances of a Kubernetes cluster that the leader does not follow",
-    advice: "give each server its block lictor.kubernetes, or deregister its node",
-};
 
 /// Maximum number of changes that wait for the catalog. Further ones delay the watches.
 const UPDATES_MAX: usize = 1024;
@@ -116,9 +98,15 @@ impl Leader<'_> {
     async fn copy(&self, settings: &Settings) {
         let ((updates, queue), needs_nodes) = (mpsc::channel(UPDATES_MAX), Notify::new());
         let watch = |resource| {
-            Watch { settings, resource, updates: &updates, job: self.term.job(&API), failures: 0 }
-                .run()
-                .boxed()
+            Watch {
+                settings,
+                resource,
+                updates: &updates,
+                job: self.term.job(Code::KubernetesUnreachable),
+                failures: 0,
+            }
+            .run()
+            .boxed()
         };
         // Only clusters with node ports need the right to read nodes.
         let nodes = async {
@@ -140,7 +128,8 @@ impl Leader<'_> {
         needs_nodes: &Notify,
     ) {
         let mut mirror = Mirror::new(settings.clone(), self.clusters.clone(), self.datacenter.clone());
-        let (job, mut faults) = (self.term.job(&WRITES), Faults::new(self.term.job(&SERVICES)));
+        let job = self.term.job(Code::KubernetesWritesFail);
+        let mut faults = Faults::new(self.term.job(Code::KubernetesServiceInvalid));
         let node = settings.node_name();
         let topics = vec![
             Topic::Services,
@@ -222,7 +211,7 @@ impl Leader<'_> {
     /// Reports the clusters that the catalog has, but not the configuration. They are not removed, because only this
     /// server may lack their block. Never returns.
     async fn report_abandoned(&self) {
-        let job = self.term.job(&ABANDONED);
+        let job = self.term.job(Code::KubernetesAbandoned);
         loop {
             let replaced = self.term.subscribe(vec![Topic::Everything]);
             let is_abandoned = |name: &str| self.clusters.iter().all(|settings| settings.name != name);

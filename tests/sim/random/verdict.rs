@@ -22,8 +22,6 @@ const WRONG_MAX: Duration = Duration::from_secs(30);
 const HEALING_MAX: Duration = Duration::from_secs(60);
 /// Shortest time between two runs of the command at one agent.
 const STATUS_PAUSE: Duration = Duration::from_secs(2);
-/// Kinds of problems that are notes.
-const NOTES: &[&str] = &["replica_near_limit", "security_ignored", "unsupported"];
 
 /// Follows a wrong result of one agent, apart from its answers for `web`.
 #[derive(Default)]
@@ -142,7 +140,7 @@ pub fn complaints(place: &Place, is_host: impl Fn(&str) -> bool) -> Vec<String> 
     };
     let checks = list(&status["Checks"]["Items"]).filter(|it| is_host(it) && is_real(it));
     let servers = list(&status["Servers"]).filter(|it| is_host(it) && it["Alive"] == false);
-    let problems = list(&status["Problems"]).filter(|it| !NOTES.iter().any(|note| it["Kind"] == *note));
+    let problems = list(&status["Problems"]).filter(|problem| problem["Severity"] != "note");
     let no_leader = (status["Leader"] == "").then(|| "no leader".into());
     problems.chain(servers).chain(checks).map(|it| it.to_string()).chain(no_leader).collect()
 }

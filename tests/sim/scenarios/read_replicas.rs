@@ -58,7 +58,10 @@ fn read_replica_answers_and_votes_only_without_the_setting() {
     yew.register_web();
     yew.wait_for_web();
     let status = wait_for_status(&yew, 0, &["Servers 3 of 3 alive", "Read replicas 1 of 1 alive"]);
-    assert!(!status.contains("Problem") && !yew.log().contains(WARNING), "{status}");
+    assert!(
+        !status.contains("Problem") && !status.contains("Note") && !yew.log().contains(WARNING),
+        "{status}"
+    );
 
     let id = yew.get("/v1/agent/self")["Config"]["NodeID"].as_str().unwrap().to_string();
     let state = ash.get("/v1/operator/autopilot/state");

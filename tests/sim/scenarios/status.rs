@@ -1,11 +1,19 @@
 //! What `lictor status`, the metrics and the health of autopilot say while things fail.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use serde_json::{Value, json};
 
 use crate::{
-    support::{authority::Authority, run, security::ROOT},
+    site::{self, Site},
+    support::{
+        authority::Authority,
+        host::{Host, addresses, three_servers},
+        run, run_cli,
+        security::ROOT,
+        system::Instant,
+        wait_for,
+    },
     world::World,
 };
 
@@ -13,6 +21,10 @@ scenarios![
     faults_of_a_follower_are_shown_at_a_client_agent,
     killed_leader_is_removed_while_the_others_stay_healthy_and_write,
     servers_show_a_mass_failure_and_client_agents_their_lagging_replica,
+    waiting_ends_when_a_new_server_votes,
+    waiting_for_lictor_ignores_failing_checks_but_not_failed_agents,
+    route_has_only_what_the_token_may_read,
+    route_answers_without_a_leader_and_without_servers,
 ];
 
 /// Waits until `lictor status` on a host has this exit code and exactly these problems, such as `disk_full dc1-s1`. It
@@ -144,4 +156,98 @@ fn servers_show_a_mass_failure_and_client_agents_their_lagging_replica() {
             (is_shown && !output.is_success()).then_some(()).ok_or(format!("{output:?}"))
         });
     });
+}
+
+fn waiting_ends_when_a_new_server_votes() {
+    let servers = three_servers();
+    servers[0].run(&["operator", "autopilot", "set-config", "-server-stabilization-time=40s"]);
+    let mut yew = Host::new("yew");
+    yew.start(&addresses(&servers), &["-server"]);
+    let status = |flags: &[&str]| run_cli(&servers[0], &[&["status"], flags].concat());
+    let is_joining =
+        || matches!(status(&[]), (output, _, 0) if output.contains("no vote yet: yew")).then_some(());
+    wait_for("a green status with the new server", is_joining, || status(&[]).0);
+
+    let start = Instant::now();
+    let (output, errors, code) = status(&["-wait=10s"]);
+    assert!(
+        code == 1 && output.contains("no vote yet: yew") && errors.contains("within 10s"),
+        "{output}{errors}"
+    );
+    assert_eq!(start.elapsed().as_secs(), 10);
+
+    let (output, _, code) = status(&["-wait=5m"]);
+    assert!(code == 0 && output.contains("4 of 4 alive"), "{output}");
+    assert!(servers[0].peers().contains("yew voter") && start.elapsed() < Duration::from_secs(60));
+}
+
+/// Returns the registration of an instance with a critical check.
+fn failing_instance(node: &str, service: &str) -> String {
+    let check = json!({"Name": service, "ServiceID": service, "Status": "critical"});
+    json!({"Node": node, "Address": "192.0.2.1", "Service": {"Service": service}, "Check": check}).to_string()
+}
+
+fn waiting_for_lictor_ignores_failing_checks_but_not_failed_agents() {
+    World::run(&[(1, 2)], "", |world| {
+        world.wait("the instance", |world| {
+            world.api(0).put("/v1/catalog/register", &failing_instance("nas", "db"))
+        });
+        assert_eq!(run(&mut world.cli(1, &["status", "-wait=5s"])).code, Some(1));
+        let output = run(&mut world.cli(1, &["status", "-wait=30s", "-lictor-only"])).success();
+        assert!(output.contains("DOWN"), "{output}");
+        world.kill(2);
+        world.wait("the failed agent", |world| {
+            let output = run(&mut world.cli(1, &["status", "-lictor-only"]));
+            (output.code == Some(1)).then_some(()).ok_or(output.text())
+        });
+    });
+}
+
+fn route_has_only_what_the_token_may_read() {
+    let oak = Site::joined("oak", &[]);
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    let admin = oak.token("admin");
+    for (node, service) in [("nas", "shop"), ("nas", "payroll"), ("vault", "shop")] {
+        assert_eq!(
+            oak.request(&admin, "PUT", "/v1/catalog/register", &failing_instance(node, service)).0,
+            200
+        );
+    }
+    let limited =
+        oak.token_with("node \"nas\" { policy = \"read\" }\nservice \"shop\" { policy = \"read\" }");
+    for site in [&oak, &ash] {
+        let get = |token: &str| site.request(token, "GET", "/v1/agent/status", "");
+        wait_for("the history", || get(&limited).1.contains("Since").then_some(()), || get(&limited).1);
+        let all = ["nas", "shop", "payroll", "vault", "oak", "ash"];
+        for (token, verdict, names) in
+            [(&*admin, "failing", &all[..]), (&limited, "failing", &all[..2]), ("", "unknown", &[])]
+        {
+            let (_, body) = get(token);
+            let found = all.into_iter().filter(|name| body.contains(&format!(":\"{name}\"")));
+            assert_eq!(Vec::from_iter(found), names, "{body}");
+            assert_eq!(serde_json::from_str::<Value>(&body).unwrap()["Verdict"], verdict, "{body}");
+        }
+        assert_eq!(get("no-such-token").0, 403);
+    }
+}
+
+fn route_answers_without_a_leader_and_without_servers() {
+    let [first, second, third] = site::servers();
+    let fir = Site::joined("fir", &[&first.invite(&[])]);
+    fir.run(&["status", "-wait=1m"]).success();
+    let assert_verdict = |site: &Site, is_cut_off: bool, secs_max: u64| {
+        let start = Instant::now();
+        let (_, body) = site.request(&fir.token("host"), "GET", "/v1/agent/status", "");
+        assert!(start.elapsed().as_secs() <= secs_max, "{:?}", start.elapsed());
+        let status: Value = serde_json::from_str(&body).expect(&body);
+        let found =
+            json!([status["LictorVerdict"], status["Leader"], status["CutOff"], status["Nodes"]["Total"]]);
+        assert_eq!(found, json!(["failing", "", is_cut_off, 4]));
+    };
+    drop([first, second]);
+    site::sleep(15);
+    assert_verdict(&third, false, 1);
+    assert_verdict(&fir, false, 1);
+    drop(third);
+    assert_verdict(&fir, true, 10);
 }

@@ -24,11 +24,7 @@ use crate::{context::Context, decide::progress::Progress};
 use lictor_catalog::{HostAgent, Secret, Subscribe, Table, Watcher};
 use lictor_cluster::{ServerView, now};
 use lictor_gossip::{Kind, OpenError, Pool, Status, UserEvent};
-use lictor_io::{
-    backoff::Backoff,
-    mutex::lock,
-    supervisor::{self, Job, Work},
-};
+use lictor_io::{backoff::Backoff, mutex::lock, problems::Code, supervisor::Job};
 use lictor_rpc::{HostSecrets, SecretsRequest};
 
 struct Follower {
@@ -61,18 +57,6 @@ struct FollowedPool {
     /// When the proofs end, after the protection was switched off.
     proves_until: Option<Instant>,
 }
-
-const FETCH: Work = Work {
-    kind: supervisor::Kind::Other,
-    failure: "this agent cannot fetch its secrets from the servers, so other agents may refuse it",
-    advice: "check port 8300 of the servers",
-};
-
-const SAVE: Work = Work {
-    kind: supervisor::Kind::NotSaved,
-    failure: "this agent cannot save its secrets, so it needs a server after a restart",
-    advice: "check the free space and the permissions of its data directory",
-};
 
 /// Name of the event with which a host passes on the address of a server that gossip cannot reach.
 const SERVER_EVENT: &str = "lictor:server";
@@ -163,8 +147,8 @@ impl Follower {
             announced: (0, now()),
             unreadable: (0, now()),
             logged: String::new(),
-            fetches: context.cluster.supervisor().job(&FETCH),
-            saves: context.cluster.supervisor().job(&SAVE),
+            fetches: context.cluster.supervisor().job(Code::SecretsNotFetched),
+            saves: context.cluster.supervisor().job(Code::SecretsNotSaved),
             fetcher,
         }
     }

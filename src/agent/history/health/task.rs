@@ -23,7 +23,8 @@ use lictor_api::http::{
 };
 use lictor_io::{
     clock,
-    supervisor::{Job, Kind, Supervisor, Work},
+    problems::Code,
+    supervisor::{Job, Supervisor},
     task::spawn_blocking,
 };
 use lictor_raft::Raft;
@@ -57,12 +58,6 @@ const PAUSED: &str = "the server was paused, or waited for its disk";
 const CLOCK_SET: &str = "the clock of the server was set";
 const WRITE_HANGS: &str = "the server has not written the latest changes yet";
 
-const WRITE: Work = Work {
-    kind: Kind::NotSaved,
-    failure: "this server cannot write its history of health",
-    advice: "check the folder `history` in its data directory; the other servers have their own",
-};
-
 impl ServerHistory {
     pub fn new(raft: Raft) -> Arc<ServerHistory> {
         let (published, file_reads) = (watch::Sender::new((None, 0)), Arc::new(Semaphore::new(READS_MAX)));
@@ -77,7 +72,8 @@ impl ServerHistory {
         supervisor: &Supervisor,
         stop: CancellationToken,
     ) -> impl Future<Output = ()> + use<> {
-        let (first, job) = (self.next_step(None, false), supervisor.job(&WRITE));
+        let first = self.next_step(None, false);
+        let job = supervisor.job(Code::HistoryNotSaved);
         let limits = Limits::new(data_dir.is_some(), free_bytes_min);
         async move {
             let write = async {

@@ -3,7 +3,22 @@
 import { html } from "./vendor/preact.js";
 import { pathOf, useData, usePlace } from "./api.js";
 import { NameForm } from "./dns.js";
-import { Events, Mark, Pages, Search, Section, Show, Table, Title, firstRow, number, useHiding } from "./parts.js";
+import {
+  Events,
+  HealthBar,
+  Mark,
+  Pages,
+  Search,
+  Section,
+  Show,
+  Table,
+  Title,
+  firstRow,
+  healthText,
+  number,
+  timeText,
+  useHiding,
+} from "./parts.js";
 import { QueryChart, useQueries } from "./queries.js";
 import { Address, Id, Prose } from "./text.js";
 import { Link, NodeLink, ServiceLink, queryOf, view } from "./url.js";
@@ -11,8 +26,8 @@ import { Link, NodeLink, ServiceLink, queryOf, view } from "./url.js";
 /** Number of rows of each list. */
 const ROWS = 8;
 
-/** @param {{ events: Loaded<AgentEvent[]> }} properties */
-export function Home({ events }) {
+/** @param {{ events: Loaded<AgentEvent[]>, status: Loaded<DatacenterStatus>, problems: Content }} properties */
+export function Home({ events, status, problems }) {
   const { datacenter, isOwn } = usePlace();
   const { search } = view();
   const parameters = { fold: "", search, checks_from: firstRow(), limit: ROWS };
@@ -23,6 +38,7 @@ export function Home({ events }) {
   return html`
     <${Title} kind="Datacenter" name=${datacenter}><${NameForm} /><//>
     <${Totals} overview=${overview.data} error=${overview.error} isFiltered=${isFiltered} />
+    ${status.data && !status.error && html`<${FailingServices} services=${status.data.ServiceHealth} />`} ${problems}
     <${Section} title="Failing now" tools=${isLong && html`<${Search} label="Search failing checks" />`}>
       <${Show} from=${overview}>${(/** @type {Overview} */ { Checks }) => html`<${Failing} checks=${Checks} isFiltered=${isFiltered} />`}<//>
     <//>
@@ -41,7 +57,7 @@ function Totals({ overview, error, isFiltered }) {
       <span class="quiet">${label}</span>
       <strong>${total !== undefined ? number(total) : error ? "?" : "…"}</strong>
       ${isFiltered && total === 0 && html`<span class="note">visible</span>`}
-      ${failing > 0 && html`<span class="critical">${number(failing)} failing</span>`}
+      ${failing > 0 && html` <span class="critical">${number(failing)} failing</span>`}
     `;
     return to ? html`<${Link} to=${to}>${content}<//>` : html`<div>${content}</div>`;
   };
@@ -50,6 +66,28 @@ function Totals({ overview, error, isFiltered }) {
     ${tile("Nodes", overview?.Nodes.Total, { view: "nodes" }, overview?.Nodes.Failing)}
     ${tile("Instances", overview?.Instances, null)} ${tile("Failing checks", overview?.Checks.Failing, null)}
   </div>`;
+}
+
+/** The services that are down, and then the degraded ones. @param {{ services: Part<ServiceHealth> }} properties */
+function FailingServices({ services }) {
+  if (services.Failing === 0) return null;
+  const row = (/** @type {ServiceHealth} */ { Name, Condition, Counts, Sidecars, Cause }) => {
+    const status = Condition === "down" ? "critical" : "warning";
+    return [
+      html`<${Mark} status=${status} />`,
+      html`<${ServiceLink} name=${Name} /> <strong class=${status}>${Condition}</strong>`,
+      html`<${HealthBar} counts=${Counts} />
+        ${Sidecars.Passing < Sidecars.Instances && html`<div class="sidecars">sidecars: ${healthText(Sidecars)}</div>`}`,
+      Cause
+        ? html`<time datetime=${Cause.Since}>${timeText(Cause.Since)}</time>${Cause.Approximate && " or earlier"}`
+        : html`<span class="quiet">not known</span>`,
+    ];
+  };
+  const rows = services.Items.slice(0, Math.min(services.Failing, ROWS)).map(row);
+  const all = html`<${Link} to=${{ view: "services", health: "failing" }}>All ${number(services.Failing)}<//>`;
+  return html`<${Section} title="Down or degraded" tools=${services.Failing > ROWS && all}>
+    <${Table} label="Failing services" head=${["status", "service", "health", "since"]} rows=${rows} />
+  <//>`;
 }
 
 /** @param {{ checks: Part<Check>, isFiltered: boolean }} properties */

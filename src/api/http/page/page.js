@@ -102,6 +102,9 @@ function Frame({ own, ask, isLost }) {
   const { agent, datacenter } = usePlace();
   const { tab, component, name } = selected();
   const needsToken = useNeedsToken();
+  const isHome = component === Home;
+  const status = useData(isHome || !needsToken ? pathOf("/v1/agent/status") : undefined);
+  const problems = !needsToken && !isLost && html`<${Problems} status=${status} />`;
   const viewKey = `${component.name} ${name}`;
   const shown = useRef(viewKey);
   useEffect(() => {
@@ -133,9 +136,9 @@ function Frame({ own, ask, isLost }) {
     </header>
     <main key=${datacenter} class=${isLost ? "lost" : ""}>
       ${isLost && html`<p class="alert" role="alert">The agent does not respond. This page shows the last known data and keeps trying.</p>`}
-      ${!needsToken && !isLost && html`<${Problems} />`}
+      ${!isHome && problems}
       <${Age} />
-      <${component} key=${viewKey} name=${name} events=${events} />
+      <${component} key=${viewKey} name=${name} events=${events} status=${status} problems=${problems} />
     </main>
   `;
 }

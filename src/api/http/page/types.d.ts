@@ -47,6 +47,15 @@ type Check = Record<"CheckID" | "Name" | "Status" | "Output" | "Node" | "Service
   Type?: string;
 };
 type Overview = { Instances: number; Services: Part<ServiceSummary>; Nodes: Part<NodeSummary>; Checks: Part<Check> };
+type Problem = Record<"Kind" | "Code" | "Severity" | "Node" | "Text", string>;
+type ServiceHealth = {
+  Name: string;
+  Condition: "down" | "degraded" | "healthy";
+  Counts: Counts;
+  Sidecars: Counts;
+  Cause: { Since: string; Approximate: boolean } | null;
+};
+type DatacenterStatus = { ServiceHealth: Part<ServiceHealth>; Problems: Problem[] };
 
 type Pairs = Record<string, string> | null;
 type CatalogNode = { ID: string; Node: string; Address: string; TaggedAddresses: Pairs; Meta: Pairs };

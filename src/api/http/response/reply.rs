@@ -89,6 +89,12 @@ pub const fn header(name: &'static str, value: &'static str) -> (HeaderName, Hea
 }
 
 impl Reply {
+    /// Returns a response with the JSON of a type that commands share with the agent.
+    pub fn serialized(value: &impl serde::Serialize) -> Outcome {
+        let json = serde_json::to_vec(value).map_err(|error| HttpError::failed(error.to_string()))?;
+        Ok(Reply::new(StatusCode::OK, Body::Json(json)))
+    }
+
     pub fn new(status: StatusCode, body: Body) -> Reply {
         Reply { status, headers: Vec::new(), body }
     }

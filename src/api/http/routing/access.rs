@@ -1,4 +1,4 @@
-//! Access rules that an operator configures: blocked paths, clients that may write, and rate limits. The router checks
+//! Access rules that an operator configures: clients that may write, and rate limits. The router checks
 //! them before it calls a handler.
 
 use std::{net::IpAddr, sync::Mutex, time::Duration};
@@ -18,7 +18,6 @@ use lictor_io::{
 use lictor_rpc::ErrorKind;
 
 // These texts are Consul's.
-const BLOCKED: &str = "Endpoint is blocked by agent configuration";
 const RESTRICTED: &str = "Access is restricted";
 const RETRY_ELSEWHERE: &str = "rate limit exceeded, try again later or against a different server";
 const RETRY_LATER: &str =
@@ -27,25 +26,13 @@ const RETRY_LATER: &str =
 /// Paths without a rate limit, so that the state of an agent can be read during an overload.
 const EXEMPT: [&str; 3] = ["/v1/agent/", "/v1/operator/", "/v1/status/"];
 
-/// Path below `/v1/agent/` with a rate limit, because a request may read all instances of a service.
-const EXPENSIVE: &str = "/v1/agent/explain";
+/// Paths below `/v1/agent/` with a rate limit, because a request may read much of the catalog.
+const EXPENSIVE: [&str; 2] = ["/v1/agent/explain", "/v1/agent/status"];
 
 /// Length of a permitted burst: after a pause, clients may send the requests of this many seconds at once.
 const BURST_SECS: f64 = 10.0;
 /// Shortest time between two log lines about exceeded limits.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Returns an error if the path is blocked. `route` is the path of the route, and `rest` is what follows it.
-pub fn may_ask(settings: &Settings, route: &str, rest: &str) -> Result<(), HttpError> {
-    let begins = |start: &String| match start.strip_prefix(route) {
-        Some(more) => rest.starts_with(more),
-        None => route.starts_with(&**start),
-    };
-    match settings.blocked.iter().any(begins) {
-        true => Err(HttpError::new(StatusCode::FORBIDDEN, BLOCKED)),
-        false => Ok(()),
-    }
-}
 
 /// Returns an error if this client may only read. Clients of a Unix socket may write, because its file mode controls
 /// access.
@@ -89,7 +76,7 @@ impl RateLimiter {
             false => (&self.writes, rates.writes_per_sec, Refused::WriteRate),
         };
         let Some(rate) = rate.filter(|_| rates.mode != Mode::Disabled) else { return Ok(()) };
-        let is_exempt = EXEMPT.iter().any(|start| path.starts_with(start)) && path != EXPENSIVE;
+        let is_exempt = EXEMPT.iter().any(|start| path.starts_with(start)) && !EXPENSIVE.contains(&path);
         if is_exempt {
             return Ok(());
         }

@@ -19,10 +19,9 @@ use lictor_catalog::{
     acl::{DefaultPolicy, Operation, Resource, Right},
 };
 use lictor_cluster::{Resolution, TokenScope};
-use lictor_io::mutex::lock;
+use lictor_io::{mutex::lock, problems::Code};
 use lictor_rpc::Problem;
 
-const KIND: &str = "token_missing";
 /// Maximum number of client addresses in the notes of an agent. Further ones are left out.
 const NOTES_MAX: usize = 10;
 /// Maximum length of the name in a path. Requests with a longer one are not counted.
@@ -105,7 +104,10 @@ pub async fn notes(call: &Call) -> Vec<Problem> {
     });
 
     let by_address = clients.chunk_by(|(one, _), (next, _)| one.address == next.address);
-    by_address.take(NOTES_MAX).map(|requests| Problem::new(KIND, node, describe(requests))).collect()
+    by_address
+        .take(NOTES_MAX)
+        .map(|requests| Problem::with_summary(Code::TokenMissing, node, describe(requests)))
+        .collect()
 }
 
 /// Describes the requests from one address. It leaves out the names in their paths, because reading them needs rights.
@@ -115,9 +117,7 @@ fn describe(requests: &[(Pair, String)]) -> String {
     let path =
         |(pair, name): &(Pair, String)| format!("{}{}", pair.path, if name.is_empty() { "" } else { "…" });
     let paths = requests.iter().map(path).collect::<Vec<_>>().join(", ");
-    format!(
-        "a client at {client} keeps requesting {paths} without a token, so it gets empty lists; create one with `sudo lictor acl token create -for PROGRAM`"
-    )
+    format!("a client at {client} keeps requesting {paths} without a token, so it gets empty lists")
 }
 
 impl Content {

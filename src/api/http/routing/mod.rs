@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod anonymous;
+pub(crate) mod blocked;
 #[cfg(debug_assertions)]
 pub(crate) mod documented;
 pub(crate) mod rights;

@@ -14,7 +14,7 @@ use tokio::{
 use tracing::Instrument;
 
 use super::{
-    AnsweredBy, RateLimiter, Route, access, rights,
+    AnsweredBy, RateLimiter, Route, access, blocked, rights,
     route_table::{Found, clean, find},
     sidecar,
 };
@@ -191,7 +191,7 @@ impl Router {
         let page_path = settings.page_path.as_deref();
         if let Some(work) = settings.page.as_ref().and_then(|files| page::answer(files, page_path, &request))
         {
-            let may_ask = |path| access::may_ask(&settings, path, "");
+            let may_ask = |path| blocked::may_ask(&settings, path, "");
             return match page_path.into_iter().chain([page::PATH]).try_for_each(may_ask) {
                 Ok(()) => Started::Running { path: page::PATH, work, pretty: false, is_blocking: false },
                 Err(error) => Started::Done { reply: error.into(), has_route: true },
@@ -238,7 +238,7 @@ impl Router {
         let done = |reply| Started::Done { reply, has_route: true };
         // The agent that forwards a request has checked its own access rules already.
         let access = match &origin {
-            Origin::Client(_) => access::may_ask(settings, route.path, &rest),
+            Origin::Client(_) => blocked::may_ask(settings, route.path, &rest),
             Origin::Agent(..) if route.answered_by != AnsweredBy::ThisAgent => Ok(()),
             Origin::Agent(..) => Err(HttpError::new(StatusCode::FORBIDDEN, NOT_FORWARDABLE)),
         };

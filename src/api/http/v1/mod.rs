@@ -11,6 +11,7 @@ pub mod fuzz;
 pub(crate) mod mesh;
 mod operator;
 mod overview;
+mod status;
 pub(crate) mod store;
 mod unsupported;
 
@@ -37,6 +38,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     operator::problems::AGENT_ROUTES,
     agent::scrape_targets::ROUTES,
     agent::sign_in::ROUTES,
+    status::ROUTES,
     agent::telemetry::ROUTES,
 ];
 

@@ -21,13 +21,7 @@ use crate::{
     tokens::agent::AgentTokens,
 };
 use lictor_catalog::{Answer, CaRoots, CaSettings, KeyKind, Secret, Subscribe, Table, Text, Topic, Watcher};
-use lictor_io::{
-    backoff::Backoff,
-    clock,
-    mutex::lock,
-    supervisor::{Kind, Work},
-    task::spawn_blocking,
-};
+use lictor_io::{backoff::Backoff, clock, mutex::lock, problems::Code, task::spawn_blocking};
 use lictor_raft::Raft;
 
 /// The duty of the leader for the authority. Clones share the last error.
@@ -48,22 +42,6 @@ pub(crate) struct AuthorityError {
     /// Whether a certificate should have been renewed. Otherwise there is none yet, or it has time.
     pub is_overdue: bool,
 }
-
-const CREATE: Work = Work {
-    kind: Kind::Other,
-    failure: "the leader cannot create the authority of the service mesh, so services get no certificates",
-    advice: "correct connect.ca_config of the servers",
-};
-const START: Work = Work {
-    kind: Kind::Other,
-    failure: "this datacenter has not joined the service mesh, so its services get no certificates",
-    advice: "test the connection to the primary datacenter and the rights of acl.tokens.replication, or set connect.enabled = false",
-};
-const FOLLOW: Work = Work {
-    kind: Kind::ReplicaLags,
-    failure: "the leader cannot read the roots of the service mesh, so it would miss a new one",
-    advice: "test the connection to the primary datacenter",
-};
 
 /// Version of commands that all servers must understand.
 const VERSION: u32 = 5;
@@ -122,7 +100,8 @@ impl AuthorityTask {
             sleep(VERSION_PAUSE.pause(attempts)).await;
             attempts = attempts.saturating_add(1);
         }
-        let (mut failures, create) = (0, term.job(&CREATE));
+        let mut failures = 0;
+        let create = term.job(Code::MeshCaNotCreated);
         match self.primary.as_ref().zip(copy) {
             Some((primary, copy)) => self.follow(&term, primary, copy).await,
             None => loop {
@@ -171,7 +150,8 @@ impl AuthorityTask {
     async fn follow(&self, term: &Term, primary: &Primary, mut copy: watch::Receiver<CopyState>) {
         let (mut index, mut failures, mut unsigned) = (0, 0, None);
         let (mut tokens, mut datacenters) = (primary.tokens.subscribe(), primary.datacenters.changes());
-        let (start, follow) = (term.job(&START), term.job(&FOLLOW));
+        let start = term.job(Code::MeshNotJoined);
+        let follow = term.job(Code::MeshRootsNotCopied);
         let mut watcher = Watcher::new(term, topics());
         loop {
             let roots = tokio::select! {

@@ -11,15 +11,11 @@ use super::{
 };
 use crate::agent_node::is_of_agent;
 use lictor_catalog::{Catalog, Check, Instance, Text, fold};
+use lictor_io::problems::Code;
 use lictor_rpc::Problem;
 
-/// Kind of the note for a check that nobody runs.
-pub const CHECK_NOT_RUN: &str = "check_not_run";
 /// Start of each text about a check that nobody runs.
 pub const NEVER_CHECKED: &str = "never checked: ";
-pub(crate) const REFUSED: &str = "check_refused";
-pub(crate) const DISPUTED: &str = "check_disputed";
-pub(crate) const DELAYED: &str = "check_delayed";
 
 /// Maximum number of checks that nobody runs which a list names. One further entry counts the others.
 const NAMED_MAX: usize = 10;
@@ -33,22 +29,21 @@ impl ExternalChecks {
         let may_be_refused = |check: &Check| refusal(check).is_some();
         let refused =
             not_run(catalog, true, may_be_refused).filter(|(_, why)| matches!(why, NotRun::Refused(_)));
-        let mut problems = list(REFUSED, refused);
+        let mut problems = list(Code::CheckRefused, refused);
 
         let Faults { late, disputed } = self.faults();
         problems.extend(disputed.map(|(first, count)| {
-            let text = format!(
-                "checks of hosts without an agent fail at the leader, but not at another server, whose result counts ({count} in all); repair the network of the leader"
-            );
-            let full_text = format!("{text}; the first is {}", describe(&first));
-            Problem { full_text, service: first.service_name.clone(), ..Problem::new(DISPUTED, &first.node, text) }
+            let summary = format!("{} ({count} in all)", Code::CheckDisputed.row().summary);
+            let problem = Problem::with_summary(Code::CheckDisputed, &first.node, summary);
+            let full_text = format!("{}; the first is {}", problem.text, describe(&first));
+            Problem { full_text, service: first.service_name.clone(), ..problem }
         }));
         if late > 0 {
             let text = format!(
-                "the leader cannot run checks of hosts without an agent, or is more than {} s late ({late} in all); raise LimitNOFILE, or give the checks longer intervals and shorter timeouts",
+                "the leader cannot run checks of hosts without an agent, or is more than {} s late ({late} in all)",
                 DELAY_MAX.as_secs()
             );
-            problems.push(Problem::new(DELAYED, leader, text));
+            problems.push(Problem::with_summary(Code::CheckDelayed, leader, text));
         }
         problems
     }
@@ -58,13 +53,13 @@ impl ExternalChecks {
         let all =
             not_run(catalog, self.is_on(), |_| true).filter(|(_, why)| !matches!(why, NotRun::Refused(_)));
         let (of_esm, others): (Vec<_>, Vec<_>) = all.partition(|(_, why)| *why == NotRun::LeftToEsm);
-        let mut notes = list(CHECK_NOT_RUN, others.into_iter());
+        let mut notes = list(Code::CheckNotRun, others.into_iter());
         if !of_esm.is_empty() {
             let text = format!(
                 "the servers leave the checks of hosts without an agent to consul-esm, because it holds the lock {ESM_LOCK} ({} in all)",
                 of_esm.len()
             );
-            notes.push(Problem::new(CHECK_NOT_RUN, &Text::default(), text));
+            notes.push(Problem::with_text(Code::ChecksLeftToEsm, &Text::default(), text));
         }
         notes
     }
@@ -102,7 +97,7 @@ fn not_run(
 }
 
 /// Returns an entry for each of the first checks, and one with the number of the others.
-fn list<'a>(kind: &'static str, mut checks: impl Iterator<Item = (&'a Check, NotRun<'a>)>) -> Vec<Problem> {
+fn list<'a>(code: Code, mut checks: impl Iterator<Item = (&'a Check, NotRun<'a>)>) -> Vec<Problem> {
     let entry = |(check, why): (&Check, NotRun)| {
         // The reason for a refusal has an address, which not every client may read.
         let public = match why {
@@ -111,13 +106,13 @@ fn list<'a>(kind: &'static str, mut checks: impl Iterator<Item = (&'a Check, Not
         };
         let text = format!("{NEVER_CHECKED}a check keeps its status, because {public}");
         let (full_text, service) = (sentence(check, why), check.service_name.clone());
-        Problem { full_text, service, ..Problem::new(kind, &check.node, text) }
+        Problem { full_text, service, ..Problem::with_text(code, &check.node, text) }
     };
     let mut entries: Vec<Problem> = checks.by_ref().take(NAMED_MAX).map(entry).collect();
     let others = checks.count();
     if others > 0 {
         let text = format!("{NEVER_CHECKED}{others} more; `lictor explain NAME` lists those of a service");
-        entries.push(Problem::new(kind, &Text::default(), text));
+        entries.push(Problem::with_text(code, &Text::default(), text));
     }
     entries
 }

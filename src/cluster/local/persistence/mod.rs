@@ -44,7 +44,8 @@ use lictor_check::Kind;
 use lictor_io::{
     clock,
     mutex::lock,
-    supervisor::{self, Supervisor, Work},
+    problems::Code,
+    supervisor::{self, Supervisor},
     task::spawn_blocking,
     worker::{self, Receiver},
 };
@@ -84,17 +85,6 @@ enum Job {
 }
 
 type Reply = oneshot::Sender<Result<(), ChangeError>>;
-
-const WORK: Work = Work {
-    kind: supervisor::Kind::NotSaved,
-    failure: "this agent cannot save its registrations, so a restart would lose maintenance mode or the status of TTL checks",
-    advice: "free some space in its data directory, or repair the disk",
-};
-const REFUSALS: Work = Work {
-    kind: supervisor::Kind::NotSaved,
-    failure: "this agent refuses registrations, because it cannot save them",
-    advice: "free some space in its data directory, or repair the disk",
-};
 
 /// Maximum number of jobs that wait for the thread that owns the files. Further ones fail at once.
 const JOBS_MAX: usize = 1024;
@@ -210,8 +200,8 @@ impl Store {
         let mut locked = state.lock();
         self.journal.states().iter().for_each(|(id, saved)| locked.runner.record_report(id, &saved.output));
         drop(locked);
-        let job = supervisor.job(&WORK);
-        let refusals = supervisor.job(&REFUSALS);
+        let job = supervisor.job(Code::RegistrationsNotSaved);
+        let refusals = supervisor.job(Code::RegistrationsRefused);
         worker::spawn(Box::pin(async move {
             while self.next(&mut queue.0, &state, &refusals).await {
                 job.report(

@@ -12,11 +12,7 @@ use super::{
 };
 use crate::replica::retention::Retention;
 use lictor_catalog::{COMMAND_VERSION, Secret};
-use lictor_io::{
-    backoff::Backoff,
-    mutex::lock,
-    supervisor::{Kind, Supervisor, Work},
-};
+use lictor_io::{backoff::Backoff, mutex::lock, problems::Code, supervisor::Supervisor};
 use lictor_rpc::{CallError, ReplicaRequest};
 
 /// Pauses until this agent asks again whether the catalog has become small enough. They grow only while it has no
@@ -32,28 +28,13 @@ const REJECTED_PAUSE: Duration = Duration::from_secs(10);
 /// The same pause while a former replica is in use, because a restore makes the token valid again.
 const RESTORE_PAUSE: Duration = Duration::from_secs(2);
 
-const APPLY: Work = Work {
-    kind: Kind::ReplicaUnusable,
-    failure: "this agent cannot apply a row of the catalog to its replica, so DNS depends on the servers",
-    advice: "upgrade this agent, or remove what was written at that time",
-};
-const RECEIVE: Work = Work {
-    kind: Kind::ReplicaUnusable,
-    failure: "this agent cannot receive a replica of the catalog, so DNS depends on the servers",
-    advice: "test port 8300 of the servers, also with large packets",
-};
-const FIT: Work = Work {
-    kind: Kind::ReplicaUnusable,
-    failure: "the catalog is too large for the replica of this agent, so DNS depends on the servers",
-    advice: "raise that limit and restart this agent, or make the catalog smaller",
-};
-
 impl Replica {
     pub(super) async fn follow(&self, supervisor: &Supervisor) {
         let (mut retry, datacenter) = (Retry::default(), &*self.0.settings.datacenter);
-        let (applies, fits, has_token) =
-            (supervisor.job(&APPLY), supervisor.job(&FIT), self.0.token.job(supervisor));
-        let receives = supervisor.job(&RECEIVE);
+        let applies = supervisor.job(Code::ReplicaRowInvalid);
+        let fits = supervisor.job(Code::ReplicaTooLarge);
+        let has_token = self.0.token.job(supervisor);
+        let receives = supervisor.job(Code::ReplicaNotReceived);
         retry.jobs = vec![applies.clone(), fits.clone(), has_token.clone(), receives.clone()];
         loop {
             let (token, (known, scope)) = (self.0.token.get(), {

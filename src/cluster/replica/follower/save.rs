@@ -6,24 +6,13 @@ use tokio::time::{sleep, timeout};
 
 use super::{Replica, position};
 use crate::replica::file;
-use lictor_io::{
-    atomic_file,
-    mutex::lock,
-    supervisor::{Job, Kind, Work},
-    task::spawn_blocking,
-};
+use lictor_io::{atomic_file, mutex::lock, supervisor::Job, task::spawn_blocking};
 
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// Pause after the replica could not be stored.
 const SAVE_RETRY: Duration = Duration::from_secs(15);
 /// Pause before the replica is stored after a server was reached. Often, several agents start together.
 const SETTLE_WAIT: Duration = Duration::from_secs(1);
-
-pub(super) const SAVE: Work = Work {
-    kind: Kind::NotSaved,
-    failure: "this agent cannot store its replica of the catalog, so a restart needs a server",
-    advice: "free some space in its data directory, or repair the disk",
-};
 
 impl Replica {
     /// Publishes the stored replica, unless it was received with another token. [`Replica::open`] cannot do this,

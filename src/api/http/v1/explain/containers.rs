@@ -4,8 +4,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::elsewhere;
 use crate::http::{
-    containers::{CONTAINER_NOTE, ContainerInstance, ExplainedContainer},
+    containers::{ContainerInstance, ExplainedContainer},
     request::Call,
+    status::Problem,
     v1::operator::problems::{DATACENTER_ROUTE, visible},
 };
 use lictor_catalog::{
@@ -15,6 +16,7 @@ use lictor_catalog::{
 };
 use lictor_check::cut_output;
 use lictor_dns::{ExplainedInstance, Explanation};
+use lictor_io::problems::Code;
 
 /// Key of the metadata with the project of an instance whose name comes from Compose.
 const PROJECT_KEY: &str = "compose-project";
@@ -106,12 +108,11 @@ pub(super) async fn add_notes(call: &Call, has_server: bool, explanation: &mut E
         explanation.instances.is_empty() || explanation.instances.iter().any(is_of_container);
     if may_have_containers && has_server && (cluster.raft().is_none() || cluster.contact().has_leader) {
         let problems = elsewhere::read(call, &DATACENTER_ROUTE, String::new()).await.unwrap_or_default();
-        for problem in problems.as_array().into_iter().flatten() {
-            let field = |key: &str| problem[key].as_str().unwrap_or_default();
-            let is_own = field("Node") == &*cluster.identity().node_name;
-            let note = on_node(field("Node"), field("Text"));
-            if field("Kind") == CONTAINER_NOTE
-                && is_wanted(field("Service"))
+        for problem in serde_json::from_value::<Vec<Problem>>(problems).unwrap_or_default() {
+            let is_own = *problem.node == *cluster.identity().node_name;
+            let note = on_node(&problem.node, &problem.text);
+            if problem.is(Code::ContainerNote.kind())
+                && problem.service.as_deref().is_some_and(is_wanted)
                 && !is_own
                 && !notes.contains(&note)
             {

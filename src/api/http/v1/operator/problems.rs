@@ -1,17 +1,18 @@
 //! `/v1/agent/problems` and `/v1/operator/problems`, which Consul does not have: faults that no health check shows, such
-//! as a full disk. The web page and `lictor status` use them.
+//! as a full disk. `/v1/agent/status` combines them.
 
 use crate::http::{
-    containers::CONTAINER_NOTE,
     request::Call,
     response::{Outcome, Reply},
     routing::{AnsweredBy, Enterprise, Requirement::Objects, Route, anonymous},
+    status,
 };
 use lictor_catalog::{
     Text,
     acl::{Operation, Resource},
 };
 use lictor_cluster::problems;
+use lictor_io::problems::{Code, Kind};
 use lictor_rpc::Problem;
 
 pub const AGENT_ROUTES: &[Route] =
@@ -41,14 +42,14 @@ async fn too_few_healthy(call: &Call) -> Vec<Problem> {
             if has_numbers { &text } else { "too few instances are healthy" }
         ),
         service,
-        ..Problem::new("too_few_healthy", &Text::default(), "too few instances of a service are healthy")
+        ..Problem::new(Code::TooFewHealthy, &Text::default())
     };
     call.api.dns.too_few_healthy().await.into_iter().map(problem).collect()
 }
 
 async fn of_datacenter(call: Call) -> Outcome {
     call.consistency()?;
-    // The page and older commands would take these notes for faults.
+    // Older pages and commands would take these notes for faults.
     let server = call.api.cluster.server().filter(|_| call.query.has("unchecked"));
     let notes = server.map(|server| server.external_checks().notes(call.catalog().unfiltered()));
     list(&call, [problems::known(&call.api.cluster), notes.unwrap_or_default()].concat())
@@ -72,19 +73,11 @@ fn list(call: &Call, mut problems: Vec<Problem>) -> Outcome {
     let api = &call.api;
     problems.extend(api.mesh.problems(&api.cluster.identity().node_name, &api.registrations));
     problems.extend(api.agent.container_notes());
-    Ok(Reply::json(|json| {
-        json.list(|json| {
-            for problem in &problems {
-                let (node, text) = visible(call, problem);
-                json.object(|json| {
-                    json.key("Kind").text(&problem.kind);
-                    json.key("Node").text(node);
-                    json.key("Text").text(text);
-                    if problem.kind == CONTAINER_NOTE && text == problem.full_text {
-                        json.key("Service").text(&problem.service);
-                    }
-                });
-            }
-        });
-    }))
+    let listed = |problem: &Problem| {
+        let (node, text) = visible(call, problem);
+        let names_service = problem.is(Kind::ContainerNote) && text == problem.full_text;
+        let service = names_service.then(|| problem.service.to_string());
+        status::Problem { service, ..status::Problem::reported(&problem.kind, &problem.code, node, text) }
+    };
+    Reply::serialized(&Vec::from_iter(problems.iter().map(listed)))
 }

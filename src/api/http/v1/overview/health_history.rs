@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use hyper::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use tokio::time::timeout;
 
 use super::latest_history::LatestHistory;
@@ -76,7 +76,7 @@ async fn events(call: Call) -> Outcome {
     {
         return Ok(better);
     }
-    reply(&list.map_err(HttpError::failed)?)
+    Reply::serialized(&list.map_err(HttpError::failed)?)
 }
 
 async fn instances(call: Call) -> Outcome {
@@ -89,7 +89,7 @@ async fn instances(call: Call) -> Outcome {
     let own = list.as_ref().ok().map(|list| Coverage { since: list.since, gaps: list.gaps.clone() });
     match find_better(&call, &uri, period, own).await {
         Some(better) => Ok(better),
-        None => reply(&list.map_err(HttpError::failed)?),
+        None => Reply::serialized(&list.map_err(HttpError::failed)?),
     }
 }
 
@@ -98,7 +98,7 @@ async fn checks(call: Call) -> Outcome {
     if query.services.len() > SERVICES_MAX {
         return Err(HttpError::bad(format!("Too many values for ?service: expected at most {SERVICES_MAX}")));
     }
-    reply(&CheckList { checks: history(&call).checks(query).await.map_err(HttpError::failed)? })
+    Reply::serialized(&CheckList { checks: history(&call).checks(query).await.map_err(HttpError::failed)? })
 }
 
 /// Returns the history of this server.
@@ -205,9 +205,4 @@ fn pass_on(response: OwnResponse) -> Reply {
     let is_filtered = response.header(FILTERED).is_some();
     let reply = Reply::new(StatusCode::OK, Body::Json(response.body));
     if is_filtered { reply.with_static(FILTERED, "true") } else { reply }
-}
-
-fn reply(value: &impl Serialize) -> Outcome {
-    let json = serde_json::to_vec(value).map_err(|error| HttpError::failed(error.to_string()))?;
-    Ok(Reply::new(StatusCode::OK, Body::Json(json)))
 }

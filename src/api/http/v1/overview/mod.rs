@@ -12,12 +12,13 @@ use std::{collections::BTreeSet, slice, sync::Arc, time::Duration};
 
 use self::{
     node_list::{NodeRow, NodeSelection, Role, server_port, version_of},
-    service_list::{Condition, Order, Selection, ServiceList, sidecar_for},
+    service_list::{Order, Selection, ServiceList, sidecar_for},
 };
 use crate::http::{
     request::{Call, Scope, blocking_query::visible_node},
     response::{HttpError, Json, Outcome, encode},
     routing::{Requirement::Objects, Route},
+    status::Condition,
 };
 use lictor_catalog::{
     Access, Health, HealthCounts, Instance, ListPart, ListRange, NodeEntry, Status, Text, View, fold,
@@ -105,11 +106,11 @@ fn selection<'a>(
     tag: Option<&'a str>,
 ) -> Result<Selection<'a>, HttpError> {
     let conditions: &[Condition] = match call.query.get("health") {
-        None => &[Condition::Passing, Condition::Warning, Condition::Critical],
-        Some("passing") => &[Condition::Passing],
-        Some("warning") => &[Condition::Warning],
-        Some("critical") => &[Condition::Critical],
-        Some("failing") => &[Condition::Warning, Condition::Critical],
+        None => &[Condition::Healthy, Condition::Degraded, Condition::Down],
+        Some("passing") => &[Condition::Healthy],
+        Some("warning") => &[Condition::Degraded],
+        Some("critical") => &[Condition::Down],
+        Some("failing") => &[Condition::Degraded, Condition::Down],
         Some(other) => return Err(invalid("health", other, "passing, warning, critical or failing")),
     };
     let order = match call.query.get("sort") {
@@ -178,6 +179,10 @@ fn write_folded(json: &mut Json, view: &View, selection: &Selection<'_>) {
         json.key("Tags").list(|json| row.tags(selection, TAGS_MAX).iter().for_each(|tag| json.text(tag)));
         write_counts(json, row.counts);
         json.key("Sidecars").object(|json| write_counts(json, row.sidecar_counts));
+        if row.sidecar_counts.is_failing() {
+            let names = row.sidecars.iter().take(ITEMS).map(|sidecar| sidecar.name());
+            json.key("SidecarNames").list(|json| names.for_each(|name| json.text(name)));
+        }
         sources(json, slice::from_ref(row));
     });
     sources(json, services.rows());

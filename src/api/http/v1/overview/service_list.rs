@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use crate::http::status::{Condition, Counts};
 use lictor_catalog::{
     Authorization, HealthCounts, Instance, ListPart, ListRange, Service, ServiceEntry, Text, View, fold,
 };
@@ -29,17 +30,6 @@ pub struct Selection<'a> {
     pub order: Order,
 }
 
-/// Health of a service as a whole, from best to worst.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Condition {
-    /// All instances and sidecars pass.
-    Passing,
-    /// An instance or a sidecar does not pass, but the service can be reached.
-    Warning,
-    /// All instances or all sidecars are critical.
-    Critical,
-}
-
 #[derive(Clone, Copy)]
 pub enum Order {
     /// The largest share of critical instances first, then that of all instances that do not pass.
@@ -56,7 +46,7 @@ pub struct Row<'a> {
     /// Numbers of all sidecars, which may be registered under several names.
     pub sidecar_counts: HealthCounts,
     /// The services that consist of these sidecars.
-    sidecars: Vec<&'a ServiceEntry>,
+    pub sidecars: Vec<&'a ServiceEntry>,
 }
 
 /// All services that a caller may read.
@@ -109,7 +99,7 @@ impl<'a> ServiceList<'a> {
         }
         ListPart {
             total: self.rows.len(),
-            failing: self.rows.iter().filter(|row| row.condition() != Condition::Passing).count(),
+            failing: self.rows.iter().filter(|row| row.condition() != Condition::Healthy).count(),
             matching: found.len(),
             items: found.into_iter().skip(selection.range.from).take(selection.range.limit).collect(),
         }
@@ -179,12 +169,14 @@ impl<'a> Row<'a> {
     }
 
     fn condition(&self) -> Condition {
-        let of = |counts: &HealthCounts| match counts.is_failing() {
-            false => Condition::Passing,
-            true if counts.critical < counts.total() => Condition::Warning,
-            true => Condition::Critical,
+        let of = |counts: &HealthCounts| {
+            Condition::of(Counts {
+                instances: counts.total(),
+                passing: counts.passing,
+                critical: counts.critical,
+            })
         };
-        of(&self.counts).max(of(&self.sidecar_counts))
+        of(&self.counts).min(of(&self.sidecar_counts))
     }
 
     /// Compares the shares of critical instances or sidecars, and then the shares of those that do not pass.

@@ -1,30 +1,25 @@
 //! Compares the versions of lictor that the agents run, for `lictor status`.
 //!
-//! Every agent has its version in the gossip tag `lictor`, so the command also works with an agent of 0.1.0. Agents must not
-//! report mixed versions as a problem themselves, because the command of 0.1.0 takes each unknown kind for a fault.
+//! Every agent has its version in the gossip tag `lictor`. Only the status has the notes about versions. The lists of
+//! problems must not, because the command of 0.1.0 takes each unknown kind for a fault.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
-use super::problems::{MIXED_VERSIONS, Problem};
-use crate::{
-    client::{Client, Request},
-    cluster::members::Member,
-};
+use super::{member::Member, problem::Problem};
+use lictor_io::problems::Code;
 
 /// Maximum number of versions that a note names. It counts the others.
 const VERSIONS_MAX: usize = 5;
 /// Maximum number of agents that a note names for each version. It counts the others.
 const NAMES_MAX: usize = 5;
-/// Timeout of each request. The agent may need a server to check the access token.
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// Text that is shown for an agent that reports no version.
 const UNKNOWN: &str = "unknown";
 
 /// The versions of the agents, as one agent sees them.
 pub struct AgentVersions {
-    /// Version of the agent that the command uses.
+    /// Version of this agent.
     own: String,
     /// The agents of the datacenter.
     local: Vec<Group>,
@@ -35,6 +30,7 @@ pub struct AgentVersions {
 }
 
 /// The members of the gossip pool of a datacenter that an access token may read.
+#[derive(Default)]
 pub struct Pool {
     pub members: Vec<Member>,
     /// Whether the agent has said that it leaves members out. It does not say so to a client without a token.
@@ -48,16 +44,44 @@ struct Group {
     names: Vec<String>,
 }
 
-/// Returns the version of the agent. `None` if it cannot be read, for example because the route is blocked.
-pub async fn read_own(client: &Client) -> Option<String> {
-    let response: Value = client.read(Request::get("/v1/agent/version").deadline(TIMEOUT)).await.ok()?;
-    response["LictorVersion"].as_str().map(String::from)
+/// The number of agents of a datacenter that run one version.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct VersionCount {
+    pub version: String,
+    pub agents: usize,
 }
 
-/// Returns the servers of all datacenters. The list is empty at a client agent, and if it cannot be read.
-pub async fn read_wan_members(client: &Client) -> Vec<Member> {
-    let request = Request::get("/v1/agent/members").with("wan", "1").deadline(TIMEOUT);
-    client.read::<Option<Vec<Member>>>(request).await.ok().flatten().unwrap_or_default()
+/// The agents that are known to run the version of this agent.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum VersionScope {
+    All,
+    /// All agents that the token may read. It hides others.
+    Visible,
+    /// Only this agent, because no member is visible.
+    #[default]
+    Own,
+    /// Some agents run another version.
+    Mixed,
+}
+
+impl VersionScope {
+    /// Returns the text of the line `Version`. The check of an upgrade in `docs/install.md` searches it.
+    pub fn summary(self, agent_version: &str, command_version: &str) -> String {
+        let agents = match self {
+            VersionScope::All => "all agents",
+            VersionScope::Visible => "the agents that this token may read",
+            VersionScope::Own => "this agent",
+            VersionScope::Mixed => "this agent, but versions are mixed",
+        };
+        let summary = format!("lictor {agent_version} on {agents}");
+        if command_version == agent_version {
+            summary
+        } else {
+            format!("{summary}; this command is {command_version}")
+        }
+    }
 }
 
 impl AgentVersions {
@@ -76,48 +100,42 @@ impl AgentVersions {
         AgentVersions { own, local, remote, is_filtered: pool.is_filtered }
     }
 
-    /// Returns the version of the agent that the command uses.
+    /// Returns the version of this agent.
     pub fn own(&self) -> &str {
         &self.own
     }
 
-    /// Returns the text of the line `Version`. The check of an upgrade in `docs/install.md` searches it.
-    pub fn summary(&self, command_version: &str) -> String {
-        let agents = if self.is_mixed() {
-            "this agent, but versions are mixed"
+    pub fn scope(&self) -> VersionScope {
+        if self.is_mixed() {
+            VersionScope::Mixed
         } else if self.local.is_empty() {
-            "this agent"
+            VersionScope::Own
         } else if self.is_filtered {
-            "the agents that this token may read"
+            VersionScope::Visible
         } else {
-            "all agents"
-        };
-        let summary = format!("lictor {} on {agents}", self.own);
-        if command_version == self.own {
-            summary
-        } else {
-            format!("{summary}; this command is {command_version}")
+            VersionScope::All
         }
     }
 
     /// Returns a note if the agents of the datacenter differ, and one if servers of other datacenters differ from this
     /// agent.
     pub fn notes(&self) -> Vec<Problem> {
-        let mut texts = Vec::new();
+        let mut notes = Vec::new();
         if self.is_mixed() {
-            let groups = describe(&self.local);
-            texts.push(format!("finish the upgrade, servers first; agents run {groups}"));
+            let text = format!("{}; agents run {}", Code::MixedVersions.row().advice, describe(&self.local));
+            notes.push(Problem::new(Code::MixedVersions, &text));
         }
         if !self.remote.is_empty() {
-            texts.push(format!("servers of other datacenters run {}", describe(&self.remote)));
+            let text = format!("servers of other datacenters run {}", describe(&self.remote));
+            notes.push(Problem::new(Code::DatacenterVersionsDiffer, &text));
         }
-        let note = |text| Problem { kind: MIXED_VERSIONS.into(), node: String::new(), text };
-        texts.into_iter().map(note).collect()
+        notes
     }
 
     /// Returns the number of agents of the datacenter for each version, the oldest version first.
-    pub fn counts_as_json(&self) -> Value {
-        let count = |group: &Group| json!({"Version": group.version, "Agents": group.names.len()});
+    pub fn counts(&self) -> Vec<VersionCount> {
+        let count =
+            |group: &Group| VersionCount { version: group.version.clone(), agents: group.names.len() };
         self.local.iter().map(count).collect()
     }
 
@@ -174,7 +192,10 @@ fn describe(groups: &[Group]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use lictor_io::problems::Severity;
 
     /// Returns a member from the words `NAME ROLE VERSION STATUS`. The version `-` means a missing tag. A name such
     /// as `oak.dc2` has the datacenter.
@@ -206,6 +227,10 @@ mod tests {
         )
     }
 
+    fn summary(versions: &AgentVersions, command_version: &str) -> String {
+        versions.scope().summary(versions.own(), command_version)
+    }
+
     fn notes(versions: &AgentVersions) -> Vec<String> {
         versions.notes().into_iter().map(|note| note.text).collect()
     }
@@ -214,9 +239,9 @@ mod tests {
     fn equal_versions_cause_no_note() {
         let versions = versions(&["oak consul 0.2.0 alive", "fir node 0.2.0 failed"]);
         assert!(versions.notes().is_empty());
-        assert_eq!(versions.summary("0.2.0"), "lictor 0.2.0 on all agents");
-        assert_eq!(versions.summary("0.3.0"), "lictor 0.2.0 on all agents; this command is 0.3.0");
-        assert_eq!(versions.counts_as_json(), json!([{"Version": "0.2.0", "Agents": 2}]));
+        assert_eq!(summary(&versions, "0.2.0"), "lictor 0.2.0 on all agents");
+        assert_eq!(summary(&versions, "0.3.0"), "lictor 0.2.0 on all agents; this command is 0.3.0");
+        assert_eq!(json!(versions.counts()), json!([{"Version": "0.2.0", "Agents": 2}]));
     }
 
     #[test]
@@ -230,13 +255,13 @@ mod tests {
         ]);
         let groups = "unknown on fir; 0.1.0 on elm, ash (failed); 0.2.0 on oak; 0.10.0 on yew";
         assert_eq!(notes(&versions), [format!("finish the upgrade, servers first; agents run {groups}")]);
-        assert_eq!(versions.summary("0.2.0"), "lictor 0.2.0 on this agent, but versions are mixed");
+        assert_eq!(summary(&versions, "0.2.0"), "lictor 0.2.0 on this agent, but versions are mixed");
     }
 
     #[test]
     fn note_does_not_change_the_exit_code() {
         let notes = versions(&["oak consul 0.2.0 alive", "fir node 0.1.0 alive"]).notes();
-        assert!(matches!(&notes[..], [note] if !note.is_fault() && !note.is_unknown()), "{notes:?}");
+        assert!(matches!(&notes[..], [note] if note.severity == Severity::Note), "{notes:?}");
     }
 
     #[test]
@@ -244,7 +269,7 @@ mod tests {
         let versions =
             versions(&["oak consul 0.2.0 alive", "elm consul 0.1.0 left", "fir node 0.1.0 leaving"]);
         assert!(versions.notes().is_empty());
-        assert_eq!(versions.summary("0.2.0"), "lictor 0.2.0 on all agents");
+        assert_eq!(summary(&versions, "0.2.0"), "lictor 0.2.0 on all agents");
     }
 
     #[test]
@@ -273,7 +298,7 @@ mod tests {
             (&["fir node 0.2.0 alive"][..], "the agents that this token may read"),
             (&["fir node 0.1.0 alive"][..], "this agent, but versions are mixed"),
         ] {
-            assert_eq!(filtered(lines).summary("0.2.0"), format!("lictor 0.2.0 on {agents}"));
+            assert_eq!(summary(&filtered(lines), "0.2.0"), format!("lictor 0.2.0 on {agents}"));
         }
     }
 
@@ -283,7 +308,7 @@ mod tests {
         let wan_members = members(&["ash.dc2 consul 0.2.0 alive"]);
         let versions = AgentVersions::new(None, "dc1", &pool, &wan_members);
         assert!(versions.notes().is_empty());
-        assert_eq!(versions.summary("0.2.0"), "lictor 0.2.0 on all agents");
+        assert_eq!(summary(&versions, "0.2.0"), "lictor 0.2.0 on all agents");
     }
 
     #[test]
@@ -297,6 +322,6 @@ mod tests {
         ]);
         let versions = AgentVersions::new(Some("0.2.0".into()), "dc1", &pool, &wan_members);
         assert_eq!(notes(&versions), ["servers of other datacenters run 0.1.0 on ash.dc2"]);
-        assert_eq!(versions.summary("0.2.0"), "lictor 0.2.0 on all agents");
+        assert_eq!(summary(&versions, "0.2.0"), "lictor 0.2.0 on all agents");
     }
 }

@@ -1,0 +1,20 @@
+//! Refuses the paths that an operator has blocked.
+
+use hyper::StatusCode;
+
+use crate::http::{response::HttpError, settings::Settings};
+
+/// This text is Consul's.
+const BLOCKED: &str = "Endpoint is blocked by agent configuration";
+
+/// Returns an error if the path is blocked. `route` is the path of the route, and `rest` is what follows it.
+pub fn may_ask(settings: &Settings, route: &str, rest: &str) -> Result<(), HttpError> {
+    let begins = |start: &String| match start.strip_prefix(route) {
+        Some(more) => rest.starts_with(more),
+        None => route.starts_with(&**start),
+    };
+    match settings.blocked.iter().any(begins) {
+        true => Err(HttpError::new(StatusCode::FORBIDDEN, BLOCKED)),
+        false => Ok(()),
+    }
+}

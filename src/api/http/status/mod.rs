@@ -1,0 +1,24 @@
+//! The status of a datacenter: what fails, and the verdict. An agent serves it as `/v1/agent/status`.
+//!
+//! [`gather()`] reads the [`Facts`] from routes that older agents have too, and [`Status::judge`] decides without I/O. So
+//! `lictor status` can run both itself for an agent that lacks the route.
+
+mod gather;
+mod member;
+mod overview;
+mod problem;
+mod servers;
+mod services;
+#[cfg(test)]
+mod tests;
+mod verdict;
+mod versions;
+
+pub use gather::{Facts, Fetched, GatherError, Source, gather};
+pub use member::Member;
+pub use overview::{Counts, FailingCheck, List, NodeSummary, ServiceSummary};
+pub use problem::Problem;
+pub use servers::Server;
+pub use services::{Condition, ServiceHealth};
+pub use verdict::{Status, Verdict};
+pub use versions::{VersionCount, VersionScope};

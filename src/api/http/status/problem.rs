@@ -1,0 +1,80 @@
+//! A problem or a note, as the HTTP API lists it.
+
+use serde::{Deserialize, Serialize};
+
+use lictor_io::problems::{Code, Kind, Severity};
+
+/// A fault that no health check shows, or a note.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", from = "Received")]
+pub struct Problem {
+    pub kind: String,
+    /// The precise code. It equals the kind if an agent before 0.3.0 has raised the problem or passed it on.
+    pub code: String,
+    pub severity: Severity,
+    /// Empty if it concerns the datacenter, or if the access token does not permit reading the name.
+    pub node: String,
+    pub text: String,
+    /// The service of a note about a container.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
+}
+
+/// A problem from an agent of any version.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Received {
+    kind: String,
+    #[serde(default)]
+    code: String,
+    node: String,
+    text: String,
+    service: Option<String>,
+}
+
+impl Problem {
+    /// Returns a problem that names no node.
+    pub fn new(code: Code, text: &str) -> Problem {
+        Problem::reported(code.kind().row().name, code.row().name, "", text)
+    }
+
+    /// Returns a problem that an agent has reported. `code` may be empty.
+    pub(crate) fn reported(kind: &str, code: &str, node: &str, text: &str) -> Problem {
+        Problem {
+            kind: kind.into(),
+            code: if code.is_empty() { kind } else { code }.into(),
+            severity: Severity::of_kind(kind),
+            node: node.into(),
+            text: text.into(),
+            service: None,
+        }
+    }
+
+    pub fn is(&self, kind: Kind) -> bool {
+        self.kind == kind.row().name
+    }
+
+    /// Returns whether this says that something is known to fail.
+    pub fn is_fault(&self) -> bool {
+        self.severity == Severity::Problem && !self.is(Kind::Unknown)
+    }
+
+    /// Returns whether this is what the leader `node` reports about the other servers, or about their number. An
+    /// agent without codes gets the benefit of the doubt.
+    pub fn concerns_other_servers(&self, node: &str) -> bool {
+        let names_other = !self.node.is_empty() && self.node != node;
+        let may_be_number = self.code == Code::OnlyTwoVoters.row().name || self.code == self.kind;
+        self.is(Kind::ServerUnhealthy) && (names_other || may_be_number)
+    }
+
+    /// Returns whether both are the same problem, even if an older server has dropped the code of one.
+    pub(super) fn is_same(&self, other: &Problem) -> bool {
+        self.kind == other.kind && self.node == other.node && self.text == other.text
+    }
+}
+
+impl From<Received> for Problem {
+    fn from(Received { kind, code, node, text, service }: Received) -> Problem {
+        Problem { service, ..Problem::reported(&kind, &code, &node, &text) }
+    }
+}

@@ -1,0 +1,76 @@
+//! Decides whether a service is down or degraded, and since when.
+
+use std::{cmp::Reverse, slice};
+
+use serde::{Deserialize, Serialize};
+
+use super::overview::{Counts, ServiceSummary};
+use crate::http::health_history::CheckHistory;
+use lictor_catalog::Level;
+
+/// The health of a service together with its sidecars.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ServiceHealth {
+    pub name: String,
+    pub condition: Condition,
+    pub counts: Counts,
+    pub sidecars: Counts,
+    /// The check whose failure began this condition, with its time. `None` if no server knows one.
+    pub cause: Option<CheckHistory>,
+}
+
+/// Health of a service as a whole, from worst to best.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Condition {
+    /// All instances or all sidecars are critical.
+    Down,
+    /// An instance or a sidecar does not pass, but the service can be reached.
+    Degraded,
+    #[default]
+    Healthy,
+}
+
+impl ServiceHealth {
+    pub(super) fn new(service: &ServiceSummary, history: &[CheckHistory]) -> ServiceHealth {
+        let ServiceSummary { instances, passing, critical, sidecars, .. } = *service;
+        let counts = Counts { instances, passing, critical };
+        let condition = Condition::of(counts).min(Condition::of(sidecars));
+        let names = if Condition::of(counts) == condition {
+            slice::from_ref(&service.name)
+        } else {
+            &service.sidecar_names
+        };
+        let failing = history.iter().filter(|check| {
+            check.status != Level::Passing
+                && names.iter().any(|name| name.eq_ignore_ascii_case(&check.service))
+        });
+        let cause = match condition {
+            Condition::Down => last_instance_to_fail(failing),
+            Condition::Degraded => failing.min_by_key(|check| (Reverse(check.status), check.since)),
+            Condition::Healthy => None,
+        };
+        ServiceHealth { name: service.name.clone(), condition, counts, sidecars, cause: cause.cloned() }
+    }
+}
+
+impl Condition {
+    pub fn of(counts: Counts) -> Condition {
+        if counts.passing == counts.instances {
+            Condition::Healthy
+        } else if counts.critical == counts.instances {
+            Condition::Down
+        } else {
+            Condition::Degraded
+        }
+    }
+}
+
+/// Returns the first critical check of the instance that was the last to fail.
+fn last_instance_to_fail<'a>(checks: impl Iterator<Item = &'a CheckHistory>) -> Option<&'a CheckHistory> {
+    let mut critical = Vec::from_iter(checks.filter(|check| check.status == Level::Critical));
+    critical.sort_by_key(|check| (&check.node, &check.instance, check.since));
+    critical.dedup_by_key(|check| (&check.node, &check.instance));
+    critical.into_iter().max_by_key(|check| check.since)
+}

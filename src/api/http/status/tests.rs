@@ -1,0 +1,115 @@
+//! Tests the verdict with given facts.
+
+use serde_json::{from_value, json};
+
+use super::{
+    Condition, Counts, Facts, Member, Problem, ServiceSummary, Status,
+    Verdict::{Failing, Healthy, Unknown},
+};
+use crate::http::health_history::{CheckHistory, Time};
+use lictor_catalog::Level;
+use lictor_io::problems::{Code, Severity};
+
+fn member(name: &str, role: &str, status: u8) -> Member {
+    let tags = json!({"role": role, "port": "8300"});
+    from_value(json!({"Name": name, "Addr": name, "Port": 8301, "Tags": tags, "Status": status})).unwrap()
+}
+
+/// Returns the status of a healthy datacenter with one server, after a change of its facts.
+fn judge(change: impl FnOnce(&mut Facts)) -> Status {
+    let mut facts =
+        Facts { leader: Some("oak:8300".into()), voters: Some(vec!["oak:8300".into()]), ..Facts::default() };
+    facts.pool.members.push(member("oak", "consul", 1));
+    change(&mut facts);
+    Status::judge(facts)
+}
+
+#[test]
+fn verdict_about_lictor_leaves_out_only_the_checks_of_users() {
+    let verdicts = |status: Status| [status.verdict, status.lictor_verdict];
+    assert_eq!(verdicts(judge(|_| {})), [Healthy, Healthy]);
+    assert_eq!(verdicts(judge(|facts| facts.overview.checks.failing = 1)), [Failing, Healthy]);
+    assert_eq!(verdicts(judge(|facts| facts.leader = None)), [Failing, Failing]);
+    assert_eq!(
+        verdicts(judge(|facts| facts.pool.members.push(member("elm", "consul", 4)))),
+        [Failing, Failing]
+    );
+    let with_failed_agent = judge(|facts| {
+        facts.pool.members.push(member("fir", "node", 4));
+        facts.overview.nodes.failing = 1;
+    });
+    assert_eq!(verdicts(with_failed_agent), [Failing, Failing]);
+    for (code, expected) in [
+        (Code::TooFewHealthy, [Failing, Healthy]),
+        (Code::ReloadFailed, [Failing, Failing]),
+        (Code::TokenMissing, [Healthy, Healthy]),
+        (Code::Unknown, [Unknown, Unknown]),
+    ] {
+        let status = judge(|facts| facts.server_problems.push(Problem::new(code, "")));
+        assert_eq!(verdicts(status), expected, "{code:?}");
+    }
+}
+
+#[test]
+fn problems_of_older_servers_get_a_severity_and_are_listed_once() {
+    let status = judge(|facts| {
+        facts.agent_problems.push(Problem::new(Code::ReloadFailed, "text"));
+        let list = ["work_fails", "security_ignored", "later"]
+            .map(|kind| json!({"Kind": kind, "Node": "", "Text": "text"}));
+        facts.server_problems = from_value(json!(list)).unwrap();
+    });
+    let found = Vec::from_iter(status.problems.iter().map(|problem| (&*problem.code, problem.severity)));
+    assert_eq!(
+        found,
+        [
+            ("reload_failed", Severity::Problem),
+            ("security_ignored", Severity::Note),
+            ("later", Severity::Problem)
+        ]
+    );
+}
+
+#[test]
+fn number_of_voters_is_recognized_by_its_code() {
+    assert!(Problem::new(Code::OnlyTwoVoters, "reworded").concerns_other_servers("oak"));
+    assert!(!Problem::new(Code::ServerStalled, "only two servers vote").concerns_other_servers("oak"));
+}
+
+#[test]
+fn service_is_down_since_its_last_instance_failed_and_degraded_since_the_first() {
+    let service = |name: &str, passing, critical| ServiceSummary {
+        name: name.into(),
+        instances: passing + critical,
+        passing,
+        critical,
+        ..ServiceSummary::default()
+    };
+    let check = |(service, node, time): (&str, &str, i64)| CheckHistory {
+        service: service.into(),
+        node: node.into(),
+        status: Level::Critical,
+        since: Time(time),
+        ..CheckHistory::default()
+    };
+    let status = judge(|facts| {
+        let sidecars = Counts { instances: 1, passing: 0, critical: 1 };
+        let api = ServiceSummary { sidecars, sidecar_names: vec!["proxy".into()], ..service("api", 1, 0) };
+        facts.folded.items = vec![service("web", 4, 2), service("db", 0, 2), api];
+        let failures = [
+            ("web", "ash", 2),
+            ("web", "elm", 1),
+            ("db", "ash", 3),
+            ("db", "elm", 4),
+            ("db", "ash", 5),
+            ("proxy", "ash", 6),
+        ];
+        facts.history = failures.map(check).into();
+    });
+    let services = status.service_health.items.iter();
+    let found =
+        services.map(|service| (&*service.name, service.condition, service.cause.as_ref().unwrap().since.0));
+    assert_eq!(
+        Vec::from_iter(found),
+        [("db", Condition::Down, 4), ("api", Condition::Down, 6), ("web", Condition::Degraded, 1)]
+    );
+}

@@ -1,0 +1,124 @@
+//! Turns the facts about a datacenter into its status. It does no I/O.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    gather::Facts,
+    overview::{FailingCheck, List, NodeSummary, ServiceSummary},
+    problem::Problem,
+    servers::{self, Server},
+    services::ServiceHealth,
+    versions::{AgentVersions, VersionCount, VersionScope},
+};
+use crate::http::health_history::CheckHistory;
+use lictor_io::problems::Kind;
+
+/// The response of `/v1/agent/status`, and the output of `lictor status -format=json`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Status {
+    pub verdict: Verdict,
+    /// The verdict about lictor itself, without the health checks of its users.
+    pub lictor_verdict: Verdict,
+    pub datacenter: String,
+    /// The services, the worst first. Sidecars count as a part of their service.
+    pub service_health: List<ServiceHealth>,
+    /// Problems and notes. Those of the agent come first.
+    pub problems: Vec<Problem>,
+    /// Name of the leader, or its address if the token may not read the name. Empty if the agent knows of no leader.
+    pub leader: String,
+    /// Whether the agent reaches no other server, so that it cannot know whether they have a leader.
+    #[serde(rename = "CutOff")]
+    pub is_cut_off: bool,
+    pub servers: Vec<Server>,
+    /// The members that report the health of their instances by gossip, while there is no leader.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reporting_nodes: Vec<String>,
+    /// Version of the agent.
+    pub lictor_version: String,
+    pub version_scope: VersionScope,
+    pub versions: Vec<VersionCount>,
+    pub instances: usize,
+    /// All service names of the catalog, including those of sidecars.
+    pub services: List<ServiceSummary>,
+    pub nodes: List<NodeSummary>,
+    pub checks: List<FailingCheck>,
+    /// Since when the checks of the services fail, and which ones flap. Empty if no server knows it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub history: Vec<CheckHistory>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    Healthy,
+    Failing,
+    /// Nothing is known to fail, but a part of the state could not be read.
+    #[default]
+    Unknown,
+}
+
+impl Status {
+    pub fn judge(facts: Facts) -> Status {
+        let Facts { overview, folded, history, pool, .. } = facts;
+
+        // Describe the servers.
+        let is_cut_off = servers::is_cut_off(&pool.members, facts.leader.as_deref());
+        let servers = servers::list(&pool.members, facts.voters.as_deref());
+        let address = facts.leader.unwrap_or_default();
+        let leader = servers.iter().find(|server| server.address == address);
+        let leader = leader.map_or(address, |server| server.node.clone());
+        let reporting =
+            pool.members.iter().filter(|member| leader.is_empty() && !member.tag("lictor_health").is_empty());
+        let reporting_nodes = reporting.map(|member| member.name.clone()).collect();
+
+        // Merge the problems. Both lists can have those of this agent.
+        let versions = AgentVersions::new(facts.version, &overview.datacenter, &pool, &facts.wan_members);
+        let mut further = facts.server_problems;
+        further.retain(|problem| !facts.agent_problems.iter().any(|own| own.is_same(problem)));
+        let problems = [facts.agent_problems, further, versions.notes()].concat();
+
+        // Sort the services, because servers of 0.1.0 do not put the worst first.
+        let mut items =
+            Vec::from_iter(folded.items.iter().map(|service| ServiceHealth::new(service, &history)));
+        items.sort_by_key(|service| service.condition);
+        let List { total, failing, matching, .. } = folded;
+
+        // Decide. A failed agent is a fault of lictor, although the catalog shows it as a check.
+        let has_failed_agent =
+            overview.nodes.failing > 0 && pool.members.iter().any(|member| member.status() == "failed");
+        let lictor_fails = leader.is_empty()
+            || has_failed_agent
+            || servers.iter().any(|server| !server.is_alive)
+            || problems.iter().any(|problem| problem.is_fault() && !problem.is(Kind::TooFewHealthy));
+        let anything_fails =
+            lictor_fails || overview.checks.failing > 0 || problems.iter().any(Problem::is_fault);
+        let is_incomplete = problems.iter().any(|problem| problem.is(Kind::Unknown));
+        let otherwise = if is_incomplete { Verdict::Unknown } else { Verdict::Healthy };
+
+        Status {
+            verdict: if anything_fails { Verdict::Failing } else { otherwise },
+            lictor_verdict: if lictor_fails { Verdict::Failing } else { otherwise },
+            datacenter: overview.datacenter,
+            service_health: List { total, failing, matching, items },
+            problems,
+            leader,
+            is_cut_off,
+            servers,
+            reporting_nodes,
+            lictor_version: versions.own().into(),
+            version_scope: versions.scope(),
+            versions: versions.counts(),
+            instances: overview.instances,
+            services: overview.services,
+            nodes: overview.nodes,
+            checks: overview.checks,
+            history,
+        }
+    }
+
+    /// Returns whether each server is known to vote, unless it is a read replica.
+    pub fn has_all_votes(&self) -> bool {
+        self.servers.iter().all(|server| server.is_read_replica || server.is_voter == Some(true))
+    }
+}

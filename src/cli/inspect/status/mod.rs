@@ -1,0 +1,129 @@
+//! `lictor status`: shows what fails in the datacenter. The exit code says whether anything does.
+
+mod layout;
+mod read;
+mod text;
+
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use self::{
+    layout::Layout,
+    read::{ReadError, read},
+};
+use crate::{
+    client::{Client, ClientError},
+    failure::{Failure, Outcome},
+    flags::{duration_text, parse_duration},
+    output::{OutputFormat, print, print_error, print_json},
+};
+use lictor_api::http::{
+    Time,
+    status::{Problem, Status, Verdict},
+};
+use lictor_io::problems::Code;
+
+#[derive(Args)]
+pub struct Arguments {
+    /// ignore failing health checks in the exit code; failed agents still count
+    #[arg(long)]
+    lictor_only: bool,
+    /// wait up to this long until nothing fails and all new servers vote, such as 2m
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    wait: Option<Duration>,
+    #[command(flatten)]
+    output: OutputFormat,
+}
+
+/// Pause between two attempts of `-wait`.
+const POLL_PAUSE: Duration = Duration::from_secs(1);
+/// Exit code if something fails.
+const FAILING: u8 = 1;
+/// Exit code if nothing is known to fail, but a part of the state could not be read.
+const UNKNOWN: u8 = 2;
+
+pub async fn status(client: Client, arguments: Arguments) -> Outcome {
+    let result = match arguments.wait.filter(|time| !time.is_zero()) {
+        Some(time) => wait(&client, &arguments, time).await,
+        None => read(&client).await,
+    };
+    let status = match result {
+        Ok(status) => status,
+        Err(error) => return diagnose(&client, error, &arguments.output),
+    };
+    if status.nodes.total == 0 {
+        client.show_token_hint();
+    }
+    if arguments.output.is_json() {
+        print_json(json!(status).to_string().as_bytes())?;
+    } else {
+        print(text::describe(&status, Layout::of_output(), Time::now()))?;
+    }
+    match arguments.verdict(&status) {
+        Verdict::Healthy => Ok(()),
+        Verdict::Failing => Err(Failure::silent(FAILING)),
+        Verdict::Unknown => Err(Failure::silent(UNKNOWN)),
+    }
+}
+
+impl Arguments {
+    /// Returns the verdict that the flags select.
+    fn verdict(&self, status: &Status) -> Verdict {
+        match if self.lictor_only { status.lictor_verdict } else { status.verdict } {
+            Verdict::Healthy if self.wait.is_some() && !status.has_all_votes() => Verdict::Failing,
+            verdict => verdict,
+        }
+    }
+}
+
+/// Reads the status until all is well or the time is over. Returns the result of the last complete attempt.
+async fn wait(client: &Client, arguments: &Arguments, time: Duration) -> Result<Status, ReadError> {
+    let mut last = Err(ReadError::from(ClientError::Failed("the agent has not responded in time".into())));
+    let poll = async {
+        loop {
+            last = read(client).await;
+            if last.as_ref().is_ok_and(|status| arguments.verdict(status) == Verdict::Healthy) {
+                return;
+            }
+            sleep(POLL_PAUSE).await;
+        }
+    };
+    if timeout(time, poll).await.is_err() {
+        print_error(format_args!("The datacenter has not become healthy within {}.", duration_text(time)));
+    }
+    last
+}
+
+/// Says why there is no status. The result is always a failure.
+fn diagnose(client: &Client, error: ReadError, output: &OutputFormat) -> Outcome {
+    match (error, client.standby()) {
+        (ReadError::NoDatacenter { expected, found }, _) => {
+            let text = format!(
+                "{found} of {expected} alive, NO LEADER: bootstrap_expect = {expected} waits for {} more; start them, and connect them with retry_join or `lictor join`",
+                expected.saturating_sub(found)
+            );
+            if output.is_json() {
+                return Err(Failure::new(format!("Servers  {text}")));
+            }
+            print(Layout::of_output().summary(&[("Servers", text)]))?;
+        }
+        (ReadError::Unreadable { cause: ClientError::Failed(_), .. }, Some(reason)) => {
+            let problems = [Problem::new(Code::AgentWaits, reason)];
+            if output.is_json() {
+                print_json(json!({"Problems": problems}).to_string().as_bytes())?;
+            } else {
+                print(text::problems(&problems, Layout::of_output()))?;
+            }
+        }
+        (ReadError::Unreadable { cause, problems }, _) => {
+            if !output.is_json() && problems.iter().any(Problem::is_fault) {
+                print(text::problems(&problems, Layout::of_output()))?;
+            }
+            return Err(Failure::new(format!("Error reading the status: {cause}")).unknown());
+        }
+    }
+    Err(Failure::silent(FAILING))
+}

@@ -1,0 +1,490 @@
+//! The table of all problems and notes. `docs/reference/problems.md` is generated from it.
+//!
+//! A group is a kind: its text for the manual, its name, its severity, and whether the metric `lictor.problems` counts it.
+//! A row has a code, what is wrong, and what an operator can do. Released names never change.
+//!
+//! A new row that fits no other kind belongs to `work_fails`, or to `unsupported` if it is a note. Never add a kind of
+//! note, because the command of 0.2.0 exits with 1 for each kind that it does not know.
+
+use super::rows::{KindRow, Row, Severity, table};
+
+table! {
+    /// The token of a registration is [deleted or lacks its right](../access.md#when-a-token-stops-working). Or a
+    /// [container](../containers.md#wrong-labels-and-rights) or [Kubernetes service](../kubernetes.md#annotations) has a
+    /// wrong label, or a name that it may not use.
+    RegistrationBlocked = "registration_blocked", Problem, is_counted: true {
+        RegistrationDenied = "registration_denied",
+            "access control blocks a registration of this agent",
+            "grant the right to its token, or use another token";
+        ContainerLabelsInvalid = "container_labels_invalid",
+            "a container cannot be registered as its labels say",
+            "correct its labels, or give it the label SERVICE_IGNORE=true";
+        KubernetesServiceInvalid = "kubernetes_service_invalid",
+            "a Kubernetes service is not copied as it wants",
+            "correct the service, or the block lictor.kubernetes";
+    }
+
+    /// The servers reject the token for DNS of an agent, so it answers SERVFAIL. Or that token may read no service or no
+    /// node, so it answers NXDOMAIN.
+    DnsTokenInvalid = "dns_token_invalid", Problem, is_counted: true {
+        DnsTokenWithoutRights = "dns_token_without_rights",
+            "DNS answers NXDOMAIN for every service, because the token for DNS has no rights",
+            "grant service:read and node:read to acl.tokens.dns, on invited hosts in the policy invited-hosts";
+        DnsTokenRejected = "dns_token_rejected",
+            "DNS queries for the catalog fail, because the servers reject the token for DNS",
+            "set a valid one with `lictor acl set-agent-token dns`, and in the configuration";
+    }
+
+    /// An agent cannot follow its [container engine](container-rules.md#restarts), or the leader a [Kubernetes
+    /// cluster](../kubernetes.md#failures). DNS has their last known instances.
+    SourceLags = "source_lags", Problem, is_counted: true {
+        ContainerEngineUnreachable = "container_engine_unreachable",
+            "this agent cannot follow its container engine, so DNS may have old containers",
+            "start the engine, or set lictor.containers.socket";
+        KubernetesUnreachable = "kubernetes_unreachable",
+            "the leader cannot follow a Kubernetes cluster, so DNS keeps its last known instances",
+            "look at its API server, and at the kubeconfig and the rights of lictor";
+        KubernetesWritesFail = "kubernetes_writes_fail",
+            "the leader cannot write the instances of a Kubernetes cluster",
+            "look at the servers, and at lictor.kubernetes.name";
+        KubernetesAbandoned = "kubernetes_abandoned",
+            "DNS has instances of a Kubernetes cluster that the leader does not follow",
+            "give each server its block lictor.kubernetes, or deregister its node";
+    }
+
+    /// A replica would exceed its [limit](../members.md#size-of-the-replica), or the agent cannot receive its first one or
+    /// apply one of its rows. The agent forwards queries.
+    ReplicaUnusable = "replica_unusable", Problem, is_counted: true {
+        ReplicaRowInvalid = "replica_row_invalid",
+            "this agent cannot apply a row of the catalog to its replica, so DNS depends on the servers",
+            "upgrade this agent, or remove what was written at that time";
+        ReplicaNotReceived = "replica_not_received",
+            "this agent cannot receive a replica of the catalog, so DNS depends on the servers",
+            "test port 8300 of the servers, also with large packets";
+        ReplicaTooLarge = "replica_too_large",
+            "the catalog is too large for the replica of this agent, so DNS depends on the servers",
+            "raise that limit and restart this agent, or make the catalog smaller";
+    }
+
+    /// A server lacks more than `max_trailing_logs` log entries. Or a secondary datacenter cannot copy tokens, config
+    /// entries or roots from the primary one. Only the affected agent shows the other causes. A client agent follows no
+    /// server, a server's catalog is older than 10 s, or another datacenter's replica is older than 25 s.
+    ReplicaLags = "replica_lags", Problem, is_counted: true {
+        MeshRootsNotCopied = "mesh_roots_not_copied",
+            "the leader cannot read the roots of the service mesh, so it would miss a new one",
+            "test the connection to the primary datacenter";
+        AclsNotCopied = "acls_not_copied",
+            "the leader cannot copy the tokens, policies and roles of the primary datacenter, so changes of rights do not apply here",
+            "test the connection to that datacenter, and give acl.tokens.replication of the servers the rule acl = \"write\"";
+        ConfigEntriesNotCopied = "config_entries_not_copied",
+            "the leader cannot copy from the primary datacenter, so intentions and config entries may be outdated",
+            "test the connection to that datacenter, and the rights of acl.tokens.replication of the servers";
+        CatalogLags = "catalog_lags",
+            "the catalog of this server, or a replica on this agent, may lack recent changes",
+            "check that the servers have a leader, and test their port 8300";
+        ReplicaMissing = "replica_missing",
+            "this client agent has no replica of the catalog and reaches no server",
+            "`lictor info` says why";
+        ServerLogLags = "server_log_lags",
+            "the log of this server lags behind that of the leader",
+            "look at its disk and its network";
+    }
+
+    /// A server cannot reach [another datacenter](../datacenters.md), and has no replica of it. A blocked port 8300 shows
+    /// only after a query or request for that datacenter. The primary datacenter also reports an invited one that has not
+    /// joined it, as [after a restore](../invitations.md#replace-all-servers).
+    DatacenterUnreachable = "datacenter_unreachable", Problem, is_counted: true {
+        DatacenterNotJoined = "datacenter_not_joined",
+            "no server of an invited datacenter has joined this one, so queries for its names fail",
+            "run `lictor join -wan` there with the address of this server, or remove it with `lictor remove -datacenter NAME -all`";
+        DatacenterUnreachable = "datacenter_unreachable",
+            "this server cannot reach another datacenter and has no replica of it, so queries for its names fail",
+            "test ports 8300 and 8302 of its servers, or remove them with `lictor force-leave -wan NAME.DATACENTER`";
+    }
+
+    /// A service has [fewer healthy instances than it needs](../traffic.md#when-too-few-instances-are-healthy). Each agent
+    /// judges this for its own responses.
+    TooFewHealthy = "too_few_healthy", Problem, is_counted: false {
+        TooFewHealthy = "too_few_healthy",
+            "too few instances of a service are healthy",
+            "repair its instances; `lictor explain NAME` says why they fail";
+    }
+
+    /// An agent has lacked file descriptors, memory or processes in the last 45 s. Its [checks](checks.md) keep their
+    /// status meanwhile. Without descriptors it accepts no connections, so run `lictor status` on another host.
+    OutOfResources = "out_of_resources", Problem, is_counted: true {
+        OutOfResources = "out_of_resources",
+            "this agent has run out of file descriptors, memory or processes",
+            "raise its limits, such as LimitNOFILE, or stop what uses them up";
+        OutOfDescriptors = "out_of_descriptors",
+            "this agent has no free file descriptors, so it cannot connect to a server, and its checks do not run",
+            "raise its limits, such as LimitNOFILE, or stop what uses them up";
+    }
+
+    /// An agent cannot write a file, so a restart would lose something. Or it has refused a registration for that reason;
+    /// this problem begins at once, and ends when the files could be written.
+    NotSaved = "not_saved", Problem, is_counted: true {
+        SecretsNotSaved = "secrets_not_saved",
+            "this agent cannot save its secrets, so it needs a server after a restart",
+            "check the free space and the permissions of its data directory";
+        HistoryNotSaved = "history_not_saved",
+            "this server cannot write its history of health",
+            "check the folder `history` in its data directory; the other servers have their own";
+        AuditLogNotSaved = "audit_log_not_saved",
+            "the audit log cannot be written",
+            "repair its disk, or set another lictor.audit.file and reload";
+        DatacenterNamesNotSaved = "datacenter_names_not_saved",
+            "this agent cannot store the names of the other datacenters, so a restart would forget those that are down",
+            "free some space in its data directory, or repair the disk";
+        RegistrationsNotSaved = "registrations_not_saved",
+            "this agent cannot save its registrations, so a restart would lose maintenance mode or the status of TTL checks",
+            "free some space in its data directory, or repair the disk";
+        RegistrationsRefused = "registrations_refused",
+            "this agent refuses registrations, because it cannot save them",
+            "free some space in its data directory, or repair the disk";
+        ReplicaNotSaved = "replica_not_saved",
+            "this agent cannot store its replica of the catalog, so a restart needs a server",
+            "free some space in its data directory, or repair the disk";
+        MembersNotSaved = "members_not_saved",
+            "this agent cannot save the members of the gossip pool, so its next start may not find them",
+            "free some space in its data directory, or repair the disk";
+        MeshDataNotSaved = "mesh_data_not_saved",
+            "this agent cannot store its data of the service mesh, so a restart needs a server",
+            "free some space in its data directory, or repair the disk";
+        SnapshotNotSaved = "snapshot_not_saved",
+            "this server could not write its last snapshot, so its Raft log keeps growing",
+            "free some space in its data directory, or repair the disk; it tries again after further writes";
+    }
+
+    /// A server cannot make the [backup](../backup.md#scheduled-backups) that is due.
+    BackupOverdue = "backup_overdue", Problem, is_counted: true {
+        BackupOverdue = "backup_overdue",
+            "the backup of this server is overdue",
+            "a reload tries again at once";
+    }
+
+    /// The upload command of a [backup](../backup.md#scheduled-backups) fails or hangs. Or its `directory` looks like a
+    /// remote address, or has `~` or a variable.
+    BackupNotUploaded = "backup_not_uploaded", Problem, is_counted: true {
+        BackupDirectoryMisleading = "backup_directory_misleading",
+            "the backups of this server do not go where lictor.backup.directory seems to point",
+            "write the full path of a local directory there, and copy backups to other hosts with lictor.backup.upload";
+        BackupNotUploaded = "backup_not_uploaded",
+            "the last backup of this server is not uploaded",
+            "if lictor.backup.upload has failed, the log of this server has its output, and a reload tries again at once";
+    }
+
+    /// A server has less free space than `lictor.free_bytes_min`. Or the disk of a client agent is full, which only that
+    /// agent shows.
+    DiskFull = "disk_full", Problem, is_counted: true {
+        ServerDiskFull = "server_disk_full",
+            "the disk of this server is almost full, so it rejects writes",
+            "free some space in its data directory";
+        ClientDiskFull = "client_disk_full",
+            "the disk of this client agent is full, so it refuses registrations",
+            "free some space in its data directory";
+    }
+
+    /// A server does not respond to the leader or to gossip, gets heartbeats late, or cannot be added to the voters. Or a
+    /// server or read replica [is lost](../members.md#lost-servers). Or only two servers vote, and `bootstrap_expect` is
+    /// not 2; the leader that has removed the third one names it. Or the disk of a server has hung for 10 s. Or the leader
+    /// [cannot commit](membership.md#a-leader-that-cannot-commit) for 15 s, and no other server can replace it.
+    ServerUnhealthy = "server_unhealthy", Problem, is_counted: true {
+        ServerNotAdded = "server_not_added",
+            "this server is alive in gossip, but the leader cannot add it, so it does not vote",
+            "test its port 8300, and make sure that it has the certificate of a server (`lictor tls cert create -server`)";
+        OnlyTwoVoters = "only_two_voters",
+            "only two servers vote",
+            "add a third one";
+        VotersNotChanged = "voters_not_changed",
+            "the leader cannot change which servers vote",
+            "see `lictor operator raft list-peers` and the log of the leader";
+        ServerSilent = "server_silent",
+            "this server does not respond to the leader",
+            "start it, or remove it with `lictor operator raft remove-peer`";
+        ServerNotInGossip = "server_not_in_gossip",
+            "this server responds to the leader, but not to gossip",
+            "test its port 8301";
+        ServerJoining = "server_joining",
+            "this server is joining, and has no catalog and no vote yet",
+            "if this lasts, read its log";
+        HeartbeatsLate = "heartbeats_late",
+            "the heartbeats of the leader reach this server late or not at all",
+            "look at its load and its network";
+        ServerLost = "server_lost",
+            "this server has failed and is no longer a Raft peer",
+            "start it, add another server, or remove it with `lictor operator raft remove-peer`";
+        ServerStalled = "server_stalled",
+            "the disk of this server hangs, or it leads and cannot commit",
+            "look at the disks of the servers, and at the network between them";
+    }
+
+    /// A server in the gossip pool has [another datacenter ID](membership.md#two-datacenters-with-the-same-name).
+    ForeignServer = "foreign_server", Problem, is_counted: true {
+        ForeignServer = "foreign_server",
+            "this server has the catalog of another datacenter with the same name",
+            "stop it and delete its data directory, or run `lictor force-leave` for the servers that it replaces";
+    }
+
+    /// A host [cannot reach the servers](../outages.md#a-host-that-cannot-reach-the-servers), and reports health by gossip
+    /// that the catalog lacks.
+    HostCutOff = "host_cut_off", Problem, is_counted: true {
+        HostCutOff = "host_cut_off",
+            "this host has no contact with the leader, so the catalog lacks the health of its instances; DNS leaves out those that it reports as failed by gossip",
+            "check port 8300 between it and the servers";
+    }
+
+    /// An agent runs on a [copy of another host's disk](../hosts.md#copies-of-a-disk).
+    HostCopied = "host_copied", Problem, is_counted: true {
+        HostCopied = "host_copied",
+            "an agent is refused, because it runs on a copy of this host's disk",
+            "run `sudo lictor reset` there, and invite it as a new host";
+    }
+
+    /// An invited agent has [no address](../hosts.md#addresses), or is such a copy. Only root's `lictor status` on that
+    /// host has it.
+    AgentWaits = "agent_waits", Problem, is_counted: false {
+        AgentWaits = "agent_waits",
+            "the agent of this host cannot start yet",
+            "give the host an address, or run `sudo lictor reset` if it is a copy";
+    }
+
+    /// Gossip reports failed members, and the leader [doubts it](../members.md#mass-failures).
+    MassFailure = "mass_failure", Problem, is_counted: true {
+        MassFailure = "mass_failure",
+            "the leader doubts that members have failed, and DNS still returns them",
+            "see `lictor operator confirm-failed -list`";
+    }
+
+    /// Nodes from a [snapshot of Consul](../consul.md#move-with-a-snapshot) have no agent yet. Their health is only
+    /// current while `lictor import -follow` runs.
+    AgentAwaited = "agent_awaited", Problem, is_counted: true {
+        AgentAwaited = "agent_awaited",
+            "no agent has joined for some nodes from the snapshot of Consul",
+            "start lictor there, or deregister them";
+    }
+
+    /// The configuration of the leader forbids the check of a [host without an
+    /// agent](../external.md#checks-that-no-agent-runs).
+    CheckRefused = "check_refused", Problem, is_counted: true {
+        CheckRefused = "check_refused",
+            "a check keeps its status, because the leader may not run it",
+            "change the check, or allow its request in lictor.external_checks";
+    }
+
+    /// Such a check keeps failing at the leader, but not at another server.
+    CheckDisputed = "check_disputed", Problem, is_counted: true {
+        CheckDisputed = "check_disputed",
+            "checks of hosts without an agent fail at the leader, but not at another server, whose result counts",
+            "repair the network of the leader";
+    }
+
+    /// The leader runs such checks more than 30 s late, or lacks the file descriptors for them.
+    CheckDelayed = "check_delayed", Problem, is_counted: true {
+        CheckDelayed = "check_delayed",
+            "the leader cannot run checks of hosts without an agent in time",
+            "raise LimitNOFILE, or give the checks longer intervals and shorter timeouts";
+    }
+
+    /// The [clock](../certificates.md#wrong-clocks) of a server differs from those of most others by more than a minute.
+    ClockDiffers = "clock_differs", Problem, is_counted: true {
+        ClockDiffers = "clock_differs",
+            "the clock of this server differs from those of the others",
+            "synchronize the clocks of the servers";
+    }
+
+    /// A TLS certificate of an agent, or an intermediate one in its file, has expired.
+    CertificateExpired = "certificate_expired", Problem, is_counted: true {
+        CertificateExpired = "certificate_expired",
+            "a TLS certificate has expired, so new connections fail",
+            "see `lictor tls cert renew`";
+    }
+
+    /// An agent cannot get or renew its own certificate, or [that of a
+    /// service](../intentions.md#certificates-that-are-not-renewed). Or the leader cannot renew that of the mesh's
+    /// authority.
+    CertificateNotRenewed = "certificate_not_renewed", Problem, is_counted: true {
+        AgentCertificateNotRenewed = "agent_certificate_not_renewed",
+            "this agent cannot get or renew its certificate",
+            "check its token, and port 8300 of the servers";
+        HttpsCertificateNotRenewed = "https_certificate_not_renewed",
+            "this agent cannot get or renew its certificate for HTTPS",
+            "check its token, and port 8300 of the servers";
+        ServiceCertificateNotRenewed = "service_certificate_not_renewed",
+            "the certificate of a service cannot be renewed",
+            "check the token of the service, and the clocks and the leader of the servers";
+        MeshCaNotRenewed = "mesh_ca_not_renewed",
+            "the authority of the service mesh cannot get or renew its certificate",
+            "check its root, and the connection to the primary datacenter";
+    }
+
+    /// Any other problem. See also [gossip that disagrees with the
+    /// catalog](../outages.md#hosts-that-fail-while-the-servers-are-down), [missing lines of the audit
+    /// log](../audit.md#missing-lines), and [hosts](../hosts.md).
+    WorkFails = "work_fails", Problem, is_counted: true {
+        EphemeralHostsNotRemoved = "ephemeral_hosts_not_removed",
+            "the leader cannot remove the ephemeral hosts that are gone",
+            "check that the primary datacenter has a leader, and that its servers have lictor 0.2.0";
+        DatacenterIncomplete = "datacenter_incomplete",
+            "the first server cannot complete the new datacenter",
+            "look at its log";
+        RemovedServersNotSaved = "removed_servers_not_saved",
+            "this agent cannot save which servers were removed, so it could use one of them after a restart",
+            "check the free space and the permissions of its data directory";
+        SecretsNotFetched = "secrets_not_fetched",
+            "this agent cannot fetch its secrets from the servers, so other agents may refuse it",
+            "check port 8300 of the servers";
+        SecretsNotReplaced = "secrets_not_replaced",
+            "the leader cannot replace the gossip key or go on with a rotation",
+            "look at its log";
+        RotationStuck = "rotation_stuck",
+            "a rotation has not ended, so old secrets are still valid",
+            "run `lictor rotate`, which goes on with it, and shows what it waits for";
+        GossipDisagrees = "gossip_disagrees",
+            "DNS on this agent leaves out hosts that have failed according to its gossip, but not according to the catalog",
+            "compare `lictor members` here and on the leader, and check port 8301";
+        ZoneTransfersStalled = "zone_transfers_stalled",
+            "secondary DNS servers receive no changes of the zone",
+            "set lictor.dns.transfer on all servers, and give them a valid token for DNS";
+        ZoneFileInvalid = "zone_file_invalid",
+            "a zone file has errors, so DNS responses come from its last valid version or fail",
+            "correct it; `lictor validate` lists all errors";
+        GossipUdpBlocked = "gossip_udp_blocked",
+            "gossip reaches other agents only over TCP, so changes of members spread slowly",
+            "open that port for UDP in the firewalls of this host and of the others";
+        WanNotJoined = "wan_not_joined",
+            "this server has reached no other datacenter, so queries for their names fail",
+            "check the addresses in retry_join_wan, and port 8302";
+        WanServerNotAdded = "wan_server_not_added",
+            "a server of this datacenter cannot be added to the gossip between datacenters, so its queries for their names may fail",
+            "test port 8302 between the servers";
+        CertificatesNotLoaded = "certificates_not_loaded",
+            "this agent cannot use its changed certificates for TLS, and would not start with them",
+            "correct the files";
+        ResolvConfUnreadable = "resolv_conf_unreadable",
+            "/etc/resolv.conf cannot be read, so the recursors of this agent may be outdated",
+            "let the agent read that file, or set `recursors`";
+        ResolverDisconnected = "resolver_disconnected",
+            "programs of this host no longer ask lictor, so they do not find services",
+            "run `sudo lictor dns install -apply`, or -undo if that is intended";
+        HostRemoved = "host_removed",
+            "this host was removed from its datacenter",
+            "run `sudo lictor reset`, or in a container empty its data directory; to return, it then needs a new invitation";
+        ReloadFailed = "reload_failed",
+            "the last reload has failed, so the agent runs with its former configuration, and may not start again",
+            "`sudo lictor reload` shows the error; correct it, and reload again";
+        AuditLinesMissing = "audit_lines_missing",
+            "lines are missing in the audit log",
+            "its lines with the event \"missing\" say when";
+        GrpcClientsRefused = "grpc_clients_refused",
+            "a limit of this agent has refused gRPC clients in the last 150 s, so they may lack instances",
+            "raise the limit if it has a setting, or let the programs use an agent on their own host and share their channels";
+        AddressLost = "address_lost",
+            "the host has lost the address of this agent, so other agents cannot reach it",
+            "check the network of this host";
+        MeshCaNotCreated = "mesh_ca_not_created",
+            "the leader cannot create the authority of the service mesh, so services get no certificates",
+            "correct connect.ca_config of the servers";
+        MeshNotJoined = "mesh_not_joined",
+            "this datacenter has not joined the service mesh, so its services get no certificates",
+            "test the connection to the primary datacenter and the rights of acl.tokens.replication, or set connect.enabled = false";
+        LeaderWritesFail = "leader_writes_fail",
+            "the leader cannot write its own changes, such as failed members or expired sessions",
+            "look at the disks and the load of the servers";
+        RegistrationsNotSynced = "registrations_not_synced",
+            "this agent cannot write its registrations to the catalog, so DNS may have old ones",
+            "look at the servers, and at acl.tokens.agent if access is denied";
+        MemberNotInvited = "member_not_invited",
+            "a member was removed, or was not invited with its name and role, so the leader ignores it",
+            "stop or correct its agent, and change the gossip key if you cannot";
+        MemberNotVerified = "member_not_verified",
+            "an agent has the gossip key, but cannot prove its name, so the leader ignores it",
+            "stop or invite it; if a stranger runs it, remove the host from which it has the key, or run `lictor rotate`";
+        MeshDataOutdated = "mesh_data_outdated",
+            "this agent cannot read roots or intentions of the service mesh, so proxies use outdated ones",
+            "look at the servers, and test their port 8300";
+        WritesFail = "writes_fail",
+            "writes through this server keep failing",
+            "look at the disks of the servers, and test whether large packets pass between them";
+    }
+
+    /// A list of problems could not be read. If nothing else fails, `lictor status` exits with 2.
+    Unknown = "unknown", Problem, is_counted: false {
+        Unknown = "unknown",
+            "the state of this agent or of the servers is not known",
+            "check the token, and that the servers have a leader";
+    }
+
+    /// [No agent runs a check](../external.md#checks-that-no-agent-runs), or consul-esm does.
+    CheckNotRun = "check_not_run", Note, is_counted: false {
+        CheckNotRun = "check_not_run",
+            "a check keeps its status, because no agent runs it",
+            "let the servers run it, or register it at an agent";
+        ChecksLeftToEsm = "checks_left_to_esm",
+            "the servers leave the checks of hosts without an agent to consul-esm",
+            "stop consul-esm if the servers should run them";
+    }
+
+    /// A container has a [label without an effect](../containers.md#wrong-labels-and-rights), or two projects of Compose
+    /// share a name.
+    ContainerNote = "container_note", Note, is_counted: false {
+        ContainerNote = "container_note",
+            "a container may not be registered as its labels say",
+            "correct its labels; `lictor explain NAME` shows their effects";
+    }
+
+    /// Agents run [different versions](../monitoring.md#versions).
+    MixedVersions = "mixed_versions", Note, is_counted: false {
+        MixedVersions = "mixed_versions",
+            "the agents of this datacenter run different versions",
+            "finish the upgrade, servers first";
+        DatacenterVersionsDiffer = "datacenter_versions_differ",
+            "servers of other datacenters run another version",
+            "upgrade the remaining datacenters";
+    }
+
+    /// A server has `read_replica`, but [still has a vote](../members.md#read-replicas), which it can lose in its next
+    /// outage.
+    ReadReplicaVotes = "read_replica_votes", Note, is_counted: true {
+        ReadReplicaVotes = "read_replica_votes",
+            "this server has read_replica, but keeps the vote that it already has",
+            "remove the key, or remove the vote with `lictor operator raft remove-peer`";
+    }
+
+    /// A replica uses more than 80 % of `lictor.replica.bytes_max`.
+    ReplicaNearLimit = "replica_near_limit", Note, is_counted: true {
+        ReplicaNearLimit = "replica_near_limit",
+            "the replica of the catalog is near lictor.replica.bytes_max",
+            "raise it in time";
+    }
+
+    /// The agent runs with `-ignore-security-key`, and without these keys. Or it is a server whose port 8300 accepts other
+    /// hosts without TLS. Or the gossip key can pose as any host, because [some hosts have
+    /// 0.1.0](upgrade-from-010.md#keys-of-hosts). Client agents show only their own and that of the leader.
+    SecurityIgnored = "security_ignored", Note, is_counted: true {
+        GossipKeyUnmanaged = "gossip_key_unmanaged",
+            "the gossip key can pose as any host, and neither `lictor remove` nor `lictor rotate` changes it",
+            "upgrade all hosts to 0.2.0, and invite or remove the others";
+        SecurityKeysIgnored = "security_keys_ignored",
+            "some settings do not secure this agent, because of -ignore-security-key",
+            "replace these settings, and remove the flag";
+        RpcWithoutTls = "rpc_without_tls",
+            "the port of this server accepts other hosts without TLS, so they can change the catalog",
+            "set verify_incoming in tls.internal_rpc";
+    }
+
+    /// A client [without a token](status.md#clients-without-a-token) keeps getting empty lists. Only its own agent has this note.
+    TokenMissing = "token_missing", Note, is_counted: false {
+        TokenMissing = "token_missing",
+            "a client keeps getting empty lists, because it sends no token",
+            "create one with `sudo lictor acl token create -for PROGRAM`";
+    }
+
+    /// Any other note. The command of 0.2.0 takes each kind that it does not know for a problem, so later notes have this
+    /// kind.
+    Unsupported = "unsupported", Note, is_counted: false {
+        Unsupported = "unsupported",
+            "an agent is too old to report its problems",
+            "upgrade the agents";
+    }
+}
