@@ -86,7 +86,7 @@ function FailingServices({ services }) {
   const rows = services.Items.slice(0, Math.min(services.Failing, ROWS)).map(row);
   const all = html`<${Link} to=${{ view: "services", health: "failing" }}>All ${number(services.Failing)}<//>`;
   return html`<${Section} title="Down or degraded" tools=${services.Failing > ROWS && all}>
-    <${Table} label="Failing services" head=${["status", "service", "health", "since"]} rows=${rows} />
+    <${Table} label="Failing services" head=${["status", "service", "health", "failing since"]} rows=${rows} />
   <//>`;
 }
 

@@ -93,8 +93,9 @@ const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 const ELECTION_WAIT: Duration = Duration::from_secs(1);
 
 impl Facts {
-    /// Removes what the agent knows from gossip, for the status of another datacenter than its own.
-    pub(crate) fn forget_members(&mut self) {
+    /// Removes what the agent knows about itself and from gossip, for the status of another datacenter.
+    pub(crate) fn forget_own_datacenter(&mut self) {
+        self.agent_problems.clear();
         self.pool = Pool::default();
         self.wan_members.clear();
     }

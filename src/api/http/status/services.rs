@@ -16,7 +16,8 @@ pub struct ServiceHealth {
     pub condition: Condition,
     pub counts: Counts,
     pub sidecars: Counts,
-    /// The check whose failure began this condition, with its time. `None` if no server knows one.
+    /// The last check to take an instance out if the service is down, and otherwise the first that failed.
+    /// `None` if no server knows one.
     pub cause: Option<CheckHistory>,
 }
 
@@ -48,7 +49,7 @@ impl ServiceHealth {
         });
         let cause = match condition {
             Condition::Down => last_instance_to_fail(failing),
-            Condition::Degraded => failing.min_by_key(|check| (Reverse(check.status), check.since)),
+            Condition::Degraded => failing.min_by_key(|check| (check.since, Reverse(check.status))),
             Condition::Healthy => None,
         };
         ServiceHealth { name: service.name.clone(), condition, counts, sidecars, cause: cause.cloned() }

@@ -3,7 +3,7 @@
 use serde_json::{from_value, json};
 
 use super::{
-    Condition, Counts, Facts, Member, Problem, ServiceSummary, Status,
+    Condition, Counts, Facts, FailingCheck, Member, Problem, ServiceSummary, Status,
     Verdict::{Failing, Healthy, Unknown},
 };
 use crate::http::health_history::{CheckHistory, Time};
@@ -47,6 +47,19 @@ fn verdict_about_lictor_leaves_out_only_the_checks_of_users() {
     ] {
         let status = judge(|facts| facts.server_problems.push(Problem::new(code, "")));
         assert_eq!(verdicts(status), expected, "{code:?}");
+    }
+}
+
+#[test]
+fn another_datacenter_is_judged_by_its_own_agents() {
+    for (check, expected) in [("serfHealth", Failing), ("disk", Healthy)] {
+        let status = judge(|facts| {
+            facts.agent_problems.push(Problem::new(Code::ReloadFailed, "text"));
+            facts.overview.nodes.failing = 1;
+            facts.overview.checks.items.push(FailingCheck { id: check.into(), ..FailingCheck::default() });
+            facts.forget_own_datacenter();
+        });
+        assert_eq!(status.lictor_verdict, expected, "{check}");
     }
 }
 
@@ -104,6 +117,7 @@ fn service_is_down_since_its_last_instance_failed_and_degraded_since_the_first()
             ("proxy", "ash", 6),
         ];
         facts.history = failures.map(check).into();
+        facts.history[1].status = Level::Warning;
     });
     let services = status.service_health.items.iter();
     let found =

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     gather::Facts,
+    member::Member,
     overview::{FailingCheck, List, NodeSummary, ServiceSummary},
     problem::Problem,
     servers::{self, Server},
@@ -86,7 +87,7 @@ impl Status {
 
         // Decide. A failed agent is a fault of lictor, although the catalog shows it as a check.
         let has_failed_agent =
-            overview.nodes.failing > 0 && pool.members.iter().any(|member| member.status() == "failed");
+            overview.nodes.failing > 0 && has_failed_member(&pool.members, &overview.checks);
         let lictor_fails = leader.is_empty()
             || has_failed_agent
             || servers.iter().any(|server| !server.is_alive)
@@ -121,4 +122,19 @@ impl Status {
     pub fn has_all_votes(&self) -> bool {
         self.servers.iter().all(|server| server.is_read_replica || server.is_voter == Some(true))
     }
+
+    /// Returns whether the leader is among the servers. It is not if the token may not read their nodes.
+    pub fn lists_leader(&self) -> bool {
+        self.servers.iter().any(|server| server.node == self.leader)
+    }
+}
+
+/// Returns whether an agent has failed. Gossip has no members of another datacenter, so its checks decide. If some of them
+/// are not listed, one may be that of an agent.
+fn has_failed_member(members: &[Member], checks: &List<FailingCheck>) -> bool {
+    if members.is_empty() {
+        return checks.failing > checks.items.len()
+            || checks.items.iter().any(|check| check.id == "serfHealth");
+    }
+    members.iter().any(|member| member.status() == "failed")
 }

@@ -54,7 +54,7 @@ async fn status(call: Call) -> Outcome {
     let routes = CallerRoutes { call, other_datacenter, is_filtered: AtomicBool::new(false) };
     let mut facts = gather(&routes).await.map_err(http_error)?;
     if routes.other_datacenter.is_some() {
-        facts.forget_members();
+        facts.forget_own_datacenter();
     }
     let reply = Reply::serialized(&Status::judge(facts))?;
     Ok(if routes.is_filtered.into_inner() { reply.with_static(FILTERED, "true") } else { reply })
