@@ -215,6 +215,8 @@ fn route_has_only_what_the_token_may_read() {
     }
     let limited =
         oak.token_with("node \"nas\" { policy = \"read\" }\nservice \"shop\" { policy = \"read\" }");
+    let wait = |token: &str| ash.run(&["status", "-wait=20s", "-lictor-only", "-token", token]).code;
+    assert_eq!([wait(&admin), wait(&limited)], [Some(0), Some(2)], "the votes of hidden servers are unknown");
     for site in [&oak, &ash] {
         let get = |token: &str| site.request(token, "GET", "/v1/agent/status", "");
         wait_for("the history", || get(&limited).1.contains("Since").then_some(()), || get(&limited).1);
@@ -250,4 +252,5 @@ fn route_answers_without_a_leader_and_without_servers() {
     assert_verdict(&fir, false, 1);
     drop(third);
     assert_verdict(&fir, true, 10);
+    assert!(fir.run(&["status", "-wait=1ms"]).stdout.contains("NO CONTACT"));
 }

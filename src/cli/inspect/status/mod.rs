@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::{
     layout::Layout,
@@ -73,6 +73,7 @@ impl Arguments {
     /// Returns the verdict that the flags select.
     fn verdict(&self, status: &Status) -> Verdict {
         match if self.lictor_only { status.lictor_verdict } else { status.verdict } {
+            Verdict::Healthy if self.wait.is_some() && !status.lists_leader() => Verdict::Unknown,
             Verdict::Healthy if self.wait.is_some() && !status.has_all_votes() => Verdict::Failing,
             verdict => verdict,
         }
@@ -81,17 +82,16 @@ impl Arguments {
 
 /// Reads the status until all is well or the time is over. Returns the result of the last complete attempt.
 async fn wait(client: &Client, arguments: &Arguments, time: Duration) -> Result<Status, ReadError> {
-    let mut last = Err(ReadError::from(ClientError::Failed("the agent has not responded in time".into())));
+    let start = Instant::now();
+    // The first attempt always completes, so that there is a status to show.
+    let mut last = read(client).await;
     let poll = async {
-        loop {
-            last = read(client).await;
-            if last.as_ref().is_ok_and(|status| arguments.verdict(status) == Verdict::Healthy) {
-                return;
-            }
+        while !last.as_ref().is_ok_and(|status| arguments.verdict(status) == Verdict::Healthy) {
             sleep(POLL_PAUSE).await;
+            last = read(client).await;
         }
     };
-    if timeout(time, poll).await.is_err() {
+    if timeout(time.saturating_sub(start.elapsed()), poll).await.is_err() {
         print_error(format_args!("The datacenter has not become healthy within {}.", duration_text(time)));
     }
     last
