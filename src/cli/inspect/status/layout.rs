@@ -1,5 +1,7 @@
 //! Fits tables into the width of a terminal.
 
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
+
 use lictor_io::{host, telemetry::escape_controls};
 
 #[derive(Clone, Copy)]
@@ -12,7 +14,7 @@ pub struct Layout {
 const DEFAULT_COLUMNS: usize = 120;
 /// Minimum width of the output. A narrower terminal breaks the lines itself.
 const COLUMNS_MIN: usize = 40;
-/// Minimum width of a last column that is wrapped. With less space, it moves below its row.
+/// Minimum width of a last column that needs more than two lines. With less space, it moves below its row.
 const TEXT_COLUMNS_MIN: usize = 40;
 /// Indentation of a last column that is below its row.
 const INDENT: usize = 4;
@@ -46,7 +48,7 @@ impl Layout {
 fn fit<const N: usize>(rows: &[[String; N]], columns: usize) -> String {
     let clean = |cell: &String| escape_controls(&cell.replace(['\t', '\n'], " ")).to_string();
     let rows = Vec::from_iter(rows.iter().map(|row| row.each_ref().map(clean)));
-    let width_of = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let width_of = |column: usize| rows.iter().map(|row| row[column].width()).max().unwrap_or(0);
 
     // Choose the widths.
     let mut widths = Vec::from_iter((0..N - 1).map(|column| width_of(column).min(columns)));
@@ -56,7 +58,7 @@ fn fit<const N: usize>(rows: &[[String; N]], columns: usize) -> String {
     {
         *widest -= 1;
     }
-    let is_beside = columns - total(&widths) >= width_of(N - 1).min(TEXT_COLUMNS_MIN);
+    let is_beside = columns - total(&widths) >= width_of(N - 1).div_ceil(2).min(TEXT_COLUMNS_MIN);
     let indent = if is_beside { total(&widths) } else { INDENT };
 
     // Write the rows.
@@ -75,17 +77,35 @@ fn fit<const N: usize>(rows: &[[String; N]], columns: usize) -> String {
 
 /// Returns a cell with exactly this width, and the gap after it.
 fn pad(cell: &str, width: usize) -> String {
-    match width.checked_sub(cell.chars().count()) {
-        Some(spaces) => cell.to_string() + &" ".repeat(spaces + GAP),
-        None => String::from_iter(cell.chars().take(width.saturating_sub(1))) + "…" + &" ".repeat(GAP),
+    let shown = if cell.width() <= width {
+        cell.into()
+    } else {
+        format!("{}…", start_of(cell, width.saturating_sub(1)))
+    };
+    let spaces = width.saturating_sub(shown.width()) + GAP;
+    shown + &" ".repeat(spaces)
+}
+
+/// Returns the start of a text that fits a width. It has at least the first character.
+fn start_of(text: &str, width: usize) -> &str {
+    let mut used = 0;
+    for (at, character) in text.char_indices() {
+        used += character.width().unwrap_or(0);
+        if used > width && at > 0 {
+            return &text[..at];
+        }
     }
+    text
 }
 
 /// Splits a text into lines, at spaces if possible.
 fn wrap(mut text: &str, width: usize) -> Vec<&str> {
     let mut lines = Vec::new();
-    while let Some((limit, next)) = text.char_indices().nth(width) {
-        let end = if next == ' ' { limit } else { text[..limit].rfind(' ').unwrap_or(limit) };
+    while let line = start_of(text, width)
+        && line.len() < text.len()
+    {
+        let ends_word = text[line.len()..].starts_with(' ');
+        let end = line.rfind(' ').filter(|_| !ends_word).unwrap_or(line.len());
         lines.push(&text[..end]);
         text = text[end..].trim_start();
     }
@@ -99,11 +119,11 @@ mod tests {
 
     #[test]
     fn lines_fit_each_width_and_the_last_column_is_complete() {
-        let text = format!("ß {} and\t{}", "ß".repeat(150), "ßß ".repeat(40));
-        let rows = [["critical".into(), "é".repeat(90), "\x1b".repeat(30), text]];
+        let text = format!("ß {} and\t{}", "ß".repeat(150), "ßß日本 ".repeat(40));
+        let rows = [["critical".into(), "é日".repeat(45), "\x1b".repeat(30), text]];
         for columns in COLUMNS_MIN..400 {
             let table = Layout { columns: Some(columns) }.list(&rows);
-            assert!(table.lines().all(|line| line.chars().count() <= columns), "{columns}:\n{table}");
+            assert!(table.lines().all(|line| line.width() <= columns), "{columns}:\n{table}");
             assert_eq!(table.matches('ß').count(), 231, "{table}");
             assert!(table.starts_with("critical  é") && !table.contains('\x1b'), "{table}");
         }
