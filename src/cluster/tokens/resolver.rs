@@ -29,9 +29,7 @@ use crate::{
     setup::Setup,
     write_error::affects_all_calls,
 };
-use lictor_catalog::{
-    AclRefusal, AclRow, Authorization, Secret, Subscribe, Text, TokenError, acl::DefaultPolicy,
-};
+use lictor_catalog::{AclRefusal, AclRow, Authorization, Secret, Subscribe, Text, TokenError};
 use lictor_io::telemetry::{Metric, ReadSummary, Summary};
 use lictor_rpc as rpc;
 use lictor_rpc::{CallError, Failure, TokenRequest, TokenResponse};
@@ -170,13 +168,13 @@ impl TokenResolver {
                 };
                 Resolution::Remote(Box::pin(async { rights.await.map(or_own) }))
             }
-            // A token without any right can still read the problems, which say that the host was removed.
+            // Root must still learn from its own agent that the host was removed, and stop it.
             Resolution::Known(Err(_))
                 if scope == TokenScope::Agent
                     && self.is_host_removed.load(Relaxed)
                     && self.is_of_own_host(secret) =>
             {
-                Resolution::Known(Ok(Authorization::by_default(DefaultPolicy::Deny, "removed-host")))
+                Resolution::Known(Ok(Authorization::of_recovery_token(&self.identity.node_name)))
             }
             resolution => resolution,
         }
