@@ -125,7 +125,7 @@ pub fn shell(script: &str) -> String {
     try_shell(script).unwrap_or_else(|error| panic!("{script}: {error}"))
 }
 
-fn try_shell(script: &str) -> Result<String, String> {
+pub fn try_shell(script: &str) -> Result<String, String> {
     let output = Command::new("sh").args(["-ec", script]).stdin(Stdio::null()).output();
     let output = output.map_err(|error| error.to_string())?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

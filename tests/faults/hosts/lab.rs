@@ -97,7 +97,10 @@ impl Lab {
     /// Creates a host with a copy of another one's disk.
     pub fn copy(&self, original: &Host, number: u8) -> Host<'_> {
         let host = self.connect(original.name, original.kind, number);
-        shell(&format!("cp -a {:?} {:?}", original.folder().join("upper"), host.folder()));
+        // The original may be running, so a copy fails if one of its files vanishes meanwhile.
+        let [from, to] = [original.folder(), host.folder()].map(|folder| folder.join("upper"));
+        let copy = || crate::network::try_shell(&format!("rm -rf {to:?}; cp -a {from:?} {to:?}"));
+        wait_for("a complete copy of the disk", || copy().ok(), || format!("{:?}", copy()));
         host.mount();
         host
     }
