@@ -2,6 +2,7 @@
 //! it.
 
 use std::{
+    cell::RefCell,
     ffi::OsStr,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -22,6 +23,21 @@ pub fn command(program: impl AsRef<OsStr>, http: SocketAddr) -> Command {
     let mut command = piped(program);
     command.env_clear().env("CHECKPOINT_DISABLE", "1").env("CONSUL_HTTP_ADDR", http.to_string());
     command
+}
+
+/// Starts a client agent of Consul, and waits until `is_up`. With access control, Consul 1.7.3 sometimes crashes at its
+/// start, because it reads its list of servers before it has one. It is then started again, as systemd would do.
+pub fn start_agent(agent: &mut Command, is_up: impl Fn() -> bool) -> Process {
+    let process = RefCell::new(Process::start(agent));
+    let has_started = || {
+        if process.borrow().log().contains("monitorACLMode") {
+            process.borrow_mut().kill();
+            process.replace(Process::start(agent));
+        }
+        is_up().then_some(())
+    };
+    wait_for("Consul's agent", has_started, || process.borrow().log());
+    process.into_inner()
 }
 
 pub fn program() -> Option<PathBuf> {

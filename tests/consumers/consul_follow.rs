@@ -1,12 +1,16 @@
 //! Restores a snapshot of the program `consul`, and lets `lictor import` follow the hosts that have not moved.
 
-use std::{fs, net::SocketAddr, path::Path};
+use std::{
+    fs,
+    net::{SocketAddr, TcpStream},
+    path::Path,
+};
 
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
 use crate::{
-    consul::{Consul, WITH_MESH, command, datacenter, program},
+    consul::{Consul, WITH_MESH, command, datacenter, program, start_agent},
     support::{
         Agent, Folder, Process, cli, fresh_address, host::Host, request, run, run_cli, security::ROOT,
         wait_for,
@@ -29,7 +33,8 @@ fn start_fir(program: &Path, server: &Consul, data: &Folder) -> (Process, Socket
     let mut agent = command(program, server.http);
     agent.args(["agent", "-node=fir", "-log-level=warn", &data.data_flag(), "-hcl", &settings]);
     agent.args([format!("-bind={address}"), format!("-client={address}")]);
-    let process = Process::start(agent.arg(format!("-retry-join={}", server.http.ip())));
+    agent.arg(format!("-retry-join={}", server.http.ip()));
+    let process = start_agent(&mut agent, || TcpStream::connect((address, 8500)).is_ok());
     let has_checks = || (server.send("GET", "/v1/health/node/fir", &"").as_array()?.len() == 4).then_some(());
     wait_for("Consul's client agent", has_checks, || process.log());
     (process, SocketAddr::from((address, 8500)))

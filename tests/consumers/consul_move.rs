@@ -13,7 +13,7 @@ use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
 use crate::{
-    consul::{command, program},
+    consul::{command, program, start_agent},
     support::{
         Folder, LICTOR, Process, ask_tcp, fresh_address, piped, run, run_with_input, security::ROOT,
         try_request, wait_for,
@@ -76,8 +76,8 @@ impl Host {
         self.etc.write("consul.d/consul.hcl", &common);
         self.etc.write("consul.d/host.hcl", settings);
         let mut agent = command(consul, self.http());
-        self.agent =
-            Some(Process::start(agent.args(["agent", "-config-dir"]).arg(self.etc.join("consul.d"))));
+        agent.args(["agent", "-config-dir"]).arg(self.etc.join("consul.d"));
+        self.agent = Some(start_agent(&mut agent, || TcpStream::connect(self.http()).is_ok()));
     }
 
     /// Waits until a service has exactly the address of this host in DNS, or none.

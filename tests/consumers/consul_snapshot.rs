@@ -1,14 +1,18 @@
 //! Restores a snapshot of the program `consul`, and compares the responses of both programs. With `LICTOR_EXPECT=write`,
 //! the snapshot replaces `tests/corpus/consul/1.7.3.snap`.
 
-use std::{env, fs, net::SocketAddr, path::Path};
+use std::{
+    env, fs,
+    net::{SocketAddr, TcpStream},
+    path::Path,
+};
 
 use chrono::DateTime;
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
 use crate::{
-    consul::{Consul, WITH_MESH, command, datacenter, program},
+    consul::{Consul, WITH_MESH, command, datacenter, program, start_agent},
     support::{
         Folder, Process, exchange, fresh_address, index_in, piped, request, require, run, run_cli,
         security::ROOT, try_request, wait_for,
@@ -40,7 +44,7 @@ fn start_client(program: &Path, server: &Consul, data: &Folder) -> Process {
         format!("-client={address}"),
         format!("-retry-join={}", server.http.ip()),
     ]);
-    let process = Process::start(&mut agent);
+    let process = start_agent(&mut agent, || TcpStream::connect((address, 8500)).is_ok());
     let has_checks = || {
         let checks = server.send("GET", "/v1/health/node/fir", &"");
         (checks.as_array()?.len() == 2).then_some(())
