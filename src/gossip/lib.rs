@@ -40,6 +40,7 @@ mod member;
 mod member_journal;
 mod member_table;
 mod pool;
+mod presence;
 mod proof;
 mod recent_events;
 mod seal;
@@ -60,6 +61,7 @@ pub use machine::{
 };
 pub use member::{Member, Members, Status, Tags};
 pub use pool::{Pool, PoolEnded};
+pub use presence::Presence;
 pub use proof::{Control, Prover};
 pub use seal::{OpenError, Seal, Settings as SealSettings};
 pub use settings::{DATACENTER_ID, JournalEntry, Kind, SavedState, Settings, Timing};

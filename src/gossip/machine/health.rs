@@ -9,6 +9,7 @@ use foca::{Header, Member, State, Timer};
 use super::{Machine, TimerEvent, join_leave::Stage, stream_requests::Purpose};
 use crate::{
     identity::Id,
+    presence::{Presence, RESTART_TIME},
     suspicion::{Suspicion, Votes},
     wire::{
         item::{Item, Vote},
@@ -329,7 +330,12 @@ impl Machine {
             self.counters.cleared.add(1);
             return;
         }
-        let deadline = suspicion.deadline(self.votes.get(&key), &self.settings.timing, self.table.size());
+        let mut deadline = suspicion.deadline(self.votes.get(&key), &self.settings.timing, self.table.size());
+        let record = self.table.get(key).and_then(|entry| entry.record.as_ref());
+        let presence = record.and_then(|record| Presence::of(&record.tags));
+        if presence == Some(Presence::Restarting) && !suspicion.reported_failed {
+            deadline = deadline.max(suspicion.since + RESTART_TIME);
+        }
         if deadline > now {
             self.timers.schedule(deadline, TimerEvent::SuspicionTimeout(key));
             return;

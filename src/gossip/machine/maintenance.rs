@@ -8,6 +8,7 @@ use rand::{RngExt, seq::IteratorRandom};
 use super::{Machine, PoolEvent, TimerEvent, join_leave::Stage, stream_requests::Purpose};
 use crate::{
     member_table::{Entry, StoredRecord},
+    presence::Presence,
     settings::JournalEntry,
     wire::stream::{Row, State},
 };
@@ -91,7 +92,12 @@ impl Machine {
             .and_then(|record| record.tags.get("rc_tm"))
             .and_then(|text| parse_duration(text).ok());
         let timing = &self.settings.timing;
-        let usual = if state == State::Left { timing.tombstone_timeout } else { timing.reconnect_timeout };
+        let is_permanent = entry.record.as_ref().is_some_and(|record| Presence::of(&record.tags).is_some());
+        let usual = match state {
+            State::Left => timing.tombstone_timeout,
+            State::Failed if is_permanent => Duration::MAX,
+            _ => timing.reconnect_timeout,
+        };
         own.map(|own| own.nanos / 1_000_000).filter(|millis| *millis > 0).unwrap_or(millis(usual))
     }
 

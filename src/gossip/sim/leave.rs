@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Sim, has, nodes};
-use crate::{PoolEvent, Status, Timing, UnknownMember};
+use crate::{PoolEvent, Presence, Status, Timing, UnknownMember};
 
 #[test]
 fn leaving_member_is_shown_as_left() {
@@ -120,6 +120,21 @@ fn stopped_member_counts_as_left_after_force_leave() {
             assert_eq!(sim.members(at).get("node-5").map(|it| it.status), expected, "prune: {prune}");
         }
     }
+}
+
+#[test]
+fn permanent_host_that_has_failed_is_never_forgotten() {
+    let mut sim = Sim::pool(4, 37, Timing { reconnect_timeout: Duration::from_secs(60), ..Timing::lan() });
+    let mut own = sim.settings(3);
+    own.tags.insert(Presence::TAG.into(), Presence::Running.as_str().into());
+    sim.kill(3);
+    sim.start_with(3, own);
+    sim.join(3, 0);
+    sim.run(Duration::from_secs(5));
+    [2, 3].into_iter().for_each(|at| sim.lose_host(at));
+    sim.run(Duration::from_secs(300));
+    let status = |name| sim.members(0).get(name).map(|member| member.status);
+    assert_eq!([status("node-2"), status("node-3")], [None, Some(Status::Failed)]);
 }
 
 /// Members forget a departed member at slightly different times. They must not learn about it again from each
