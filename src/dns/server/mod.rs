@@ -17,6 +17,7 @@ use std::{
     num::NonZeroUsize,
     sync::Arc,
     thread,
+    time::Duration,
 };
 
 use futures_util::future::BoxFuture;
@@ -201,17 +202,19 @@ impl Server {
         published: Published,
         shutdown: CancellationToken,
     ) -> (HttpsQueries, impl Future<Output = io::Result<()>> + Send) {
+        let drained = CancellationToken::new();
         let deferred_queries = DeferredQueries::new(
             Handle::current(),
             &published,
             self.forwarding,
             self.forwarder.take(),
-            shutdown.clone(),
+            drained.clone(),
             self.tls.clone(),
         );
         let https_stats = published.counters.add_stats(QueryTransport::Https);
         let https_queries = HttpsQueries::new(published.clone(), deferred_queries.clone(), https_stats);
-        let serve: BoxFuture<io::Result<()>> = Box::pin(self.serve(published, deferred_queries, shutdown));
+        let serve: BoxFuture<io::Result<()>> =
+            Box::pin(self.serve(published, deferred_queries, shutdown, drained));
         (https_queries, serve)
     }
 
@@ -220,7 +223,9 @@ impl Server {
         published: Published,
         deferred_queries: DeferredQueries,
         shutdown: CancellationToken,
+        drained: CancellationToken,
     ) -> io::Result<()> {
+        let ends_queries = drained.clone().drop_guard();
         let mut tasks = JoinSet::new();
         tasks.spawn_boxed(advance_history(published.counters.clone(), shutdown.clone()));
         let tcp = tcp::ListenerTask {
@@ -233,7 +238,7 @@ impl Server {
             handshake_log: Arc::default(),
         };
         for socket in self.tcp {
-            tasks.spawn_boxed(tcp.clone().serve(socket.start()?, shutdown.clone()));
+            tasks.spawn_boxed(tcp.clone().serve(socket.start()?, shutdown.clone(), drained.clone()));
         }
         let tls = tcp::ListenerTask {
             limits: self.tls_limits,
@@ -244,7 +249,7 @@ impl Server {
             ..tcp
         };
         for socket in self.tls_sockets {
-            tasks.spawn_boxed(tls.clone().serve(socket.start()?, shutdown.clone()));
+            tasks.spawn_boxed(tls.clone().serve(socket.start()?, shutdown.clone(), drained.clone()));
         }
         for socket in self.udp_plain {
             tasks.spawn_boxed(udp::serve(
@@ -259,11 +264,14 @@ impl Server {
             let (own, shared) = (self.udp_batch, self.udp_shared);
             udp_batch::Threads::start(own, shared, &published, &deferred_queries, &shutdown)?
         };
-        while let Some(ended) = tasks.join_next().await {
-            ended.expect("listener tasks do not panic");
-        }
-        #[cfg(target_os = "linux")]
-        drop(threads);
+        let stop = async {
+            shutdown.cancelled().await;
+            #[cfg(target_os = "linux")]
+            drop(threads);
+            let _is_late = time::timeout(DRAIN_TIME, finish_queries(&published.counters)).await;
+            drop(ends_queries);
+        };
+        tokio::join!(tasks.join_all(), stop);
         deferred_queries.wait_for_tasks().await;
         Ok(())
     }
@@ -302,7 +310,7 @@ impl Server {
     fn add_udp(
         &mut self,
         addr: SocketAddr,
-        inherited: Option<Socket>,
+        inherited: Vec<Socket>,
         transports: &TransportSettings,
         only_v6: bool,
     ) -> io::Result<()> {
@@ -310,10 +318,10 @@ impl Server {
         let threads = if has_threads { transports.udp_threads.get() } else { 1 };
         let batch = cfg!(target_os = "linux") && has_threads && !addr.ip().is_unspecified();
         let bind = || bind_udp(addr, only_v6, threads > 1, batch);
-        match (inherited, batch) {
-            (Some(socket), true) => self.udp_shared.extend(share(&socket, addr, threads)?),
-            (Some(socket), false) => {
-                self.udp_plain.extend(share(&socket, addr, threads)?.into_iter().map(Into::into))
+        match (inherited.first(), batch) {
+            (Some(_), true) => self.udp_shared.extend(share(&inherited, addr, threads)?),
+            (Some(_), false) => {
+                self.udp_plain.extend(share(&inherited, addr, threads)?.into_iter().map(Into::into))
             }
             (None, true) => {
                 self.udp_batch.extend((0..threads).map(|_| bind()).collect::<io::Result<Vec<_>>>()?)
@@ -328,17 +336,46 @@ impl Server {
 }
 
 impl InheritedSockets {
+    /// Binds the addresses that have no socket yet. It skips those that cannot be bound.
+    pub fn bind_missing(&mut self, addrs: &[SocketAddr], transports: &TransportSettings) {
+        let threads = if transports.udp_batch { transports.udp_threads.get() } else { 1 };
+        for &addr in addrs {
+            let only_v6 = listen::only_v6(&addr, addrs);
+            let tcp = self.take_tcp(addr).or_else(|| BoundListener::for_clients(addr, only_v6).ok());
+            let Some(tcp) = tcp.and_then(BoundListener::into_system) else { continue };
+            self.tcp.push(tcp);
+            let mut udp = self.take_udp(addr);
+            if udp.is_empty() {
+                udp.extend((0..threads).filter_map(|_| bind_udp(addr, only_v6, threads > 1, false).ok()));
+            }
+            self.udp.extend(udp.into_iter().map(UdpSocket::from));
+        }
+    }
+
     fn take_tcp(&mut self, addr: SocketAddr) -> Option<BoundListener> {
         let has_addr = |socket: &TcpListener| socket.local_addr().is_ok_and(|own| own == addr);
         let at = self.tcp.iter().position(has_addr)?;
         Some(self.tcp.swap_remove(at).into())
     }
 
-    fn take_udp(&mut self, addr: SocketAddr) -> Option<Socket> {
-        let has_addr = |socket: &UdpSocket| socket.local_addr().is_ok_and(|own| own == addr);
-        let at = self.udp.iter().position(has_addr)?;
-        Some(Socket::from(self.udp.swap_remove(at)))
+    fn take_udp(&mut self, addr: SocketAddr) -> Vec<Socket> {
+        let has_addr = |socket: &mut UdpSocket| socket.local_addr().is_ok_and(|own| own == addr);
+        self.udp.extract_if(.., has_addr).map(Socket::from).collect()
     }
+}
+
+/// Longest time for which a stopping agent waits for recursors and servers. The remaining queries get no response.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
+/// Time in which a client that has just connected sends its query, and in which a completed response is sent.
+const DRAIN_STEP: Duration = Duration::from_millis(20);
+
+/// Waits until the queries that were read have their responses.
+async fn finish_queries(counters: &Counters) {
+    time::sleep(DRAIN_STEP).await;
+    while counters.deferred_ended.get() < counters.deferred_started.get() {
+        time::sleep(DRAIN_STEP).await;
+    }
+    time::sleep(DRAIN_STEP).await;
 }
 
 /// Starts each interval of the history of queries, until `shutdown` is cancelled.
@@ -372,12 +409,14 @@ fn bind_udp(addr: SocketAddr, only_v6: bool, shared: bool, batch: bool) -> io::R
     Ok(socket)
 }
 
-/// Returns the same socket for each thread. It was bound without `SO_REUSEPORT`, so no second socket can have
-/// its address.
-fn share(socket: &Socket, addr: SocketAddr, threads: usize) -> io::Result<Vec<Socket>> {
-    socket.set_nonblocking(true)?;
-    if addr.ip().is_unspecified() {
-        udp::request_local_addresses(socket, addr)?;
+/// Returns one of the inherited sockets for each thread. They may lack `SO_REUSEPORT`, so no further one can be bound.
+/// Each needs a thread, because the kernel gives each a share of the packets.
+fn share(sockets: &[Socket], addr: SocketAddr, threads: usize) -> io::Result<Vec<Socket>> {
+    for socket in sockets {
+        socket.set_nonblocking(true)?;
+        if addr.ip().is_unspecified() {
+            udp::request_local_addresses(socket, addr)?;
+        }
     }
-    (0..threads).map(|_| socket.try_clone()).collect()
+    sockets.iter().cycle().take(threads.max(sockets.len())).map(Socket::try_clone).collect()
 }

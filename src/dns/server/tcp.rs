@@ -90,8 +90,13 @@ pub struct ListenerTask {
 }
 
 impl ListenerTask {
-    /// Accepts connections and answers their queries until `shutdown` is cancelled.
-    pub async fn serve(self, listener: net::Listener, shutdown: CancellationToken) {
+    /// Accepts connections until `shutdown` is cancelled, and answers their queries until `drained` is.
+    pub async fn serve(
+        self,
+        listener: net::Listener,
+        shutdown: CancellationToken,
+        drained: CancellationToken,
+    ) {
         let client_limits = ClientLimits {
             all: self.limits.connections_max,
             per_client: self.limits.connections_per_client_max,
@@ -102,11 +107,12 @@ impl ListenerTask {
                 self.published.counters.turned_away.add(1);
                 return None;
             };
-            let (task, shutdown) = (self.clone(), shutdown.clone());
+            let task = self.clone();
+            let drained = drained.clone();
             Some(async move {
                 let _permit = permit;
                 // An error means that the client has closed the connection.
-                let _ = shutdown.run_until_cancelled(task.serve_connection(stream, from.ip())).await;
+                let _ = drained.run_until_cancelled(task.serve_connection(stream, from.ip())).await;
             })
         };
         net::serve(listener, &shutdown, handle).await;

@@ -192,19 +192,26 @@ pub fn exchange<T, S>(
     let mut headers = MultiHeaders::preallocate(BATCH, None);
     let mut responses = Responses::new();
     let flags = if waiter.is_some() { MsgFlags::MSG_DONTWAIT } else { MsgFlags::MSG_WAITFORONE };
+    // Whether the last call has emptied the socket. Waiting first then saves a call that would find nothing.
+    let mut is_drained = false;
     loop {
+        if let Some(waiter) = waiter.filter(|_| is_drained) {
+            // The call below reports an error of the socket.
+            let _was_interrupted = waiter.wait();
+        }
+        // A packet that was read must be answered, because the next process cannot receive it.
+        if stopping.load(Ordering::Acquire) {
+            return;
+        }
         let mut buffers = packets.chunks_exact_mut(PACKET_STRIDE);
         let mut slices: [[IoSliceMut; 1]; BATCH] = array::from_fn(|_| {
             [IoSliceMut::new(buffers.next().map_or(&mut [], |buffer| &mut buffer[..PACKET_BYTES_MAX]))]
         });
         let received = recvmmsg(socket.as_raw_fd(), &mut headers, &mut slices, flags, None);
-        if stopping.load(Ordering::Acquire) {
-            return;
+        is_drained = true;
+        if waiter.is_some() && matches!(received, Err(Errno::EAGAIN)) {
+            continue;
         }
-        let received = match (received, waiter) {
-            (Err(Errno::EAGAIN), Some(waiter)) if waiter.wait().is_ok() => continue,
-            (received, _) => received,
-        };
         let Ok(received) = received else {
             #[expect(
                 clippy::disallowed_methods,
@@ -214,7 +221,8 @@ pub fn exchange<T, S>(
             continue;
         };
         let snapshot = snapshot();
-        for message in received {
+        for (position, message) in received.enumerate() {
+            is_drained = position + 1 < BATCH;
             let (Some(client), Some(packet)) = (message.address, message.iovs().next()) else { continue };
             let Some(from) = socket_addr(&client) else { continue };
             responses.add(client, |response| respond(state, &snapshot, from, packet, response));

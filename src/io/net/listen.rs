@@ -74,6 +74,15 @@ impl BoundListener {
         of_either!(&self.0, listener => listener.local_addr())
     }
 
+    /// Returns the socket of the system. `None` in a simulation.
+    pub fn into_system(self) -> Option<std::net::TcpListener> {
+        match self.0 {
+            Kind::System(listener) => Some(listener),
+            #[cfg(feature = "sim")]
+            Kind::Simulated(_) => None,
+        }
+    }
+
     /// Makes accepted connections check at this interval whether an idle client is alive.
     pub fn set_keepalive(&self, interval: Duration) -> io::Result<()> {
         let keepalive = TcpKeepalive::new().with_time(interval).with_interval(interval);
