@@ -30,6 +30,7 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use gossip::{membership, wan};
+use host::presence::Departure;
 use lictor_admission::{
     secrets::{Joins, Keeper},
     standing::Objection,
@@ -43,7 +44,13 @@ use lictor_cluster::{
     local::{self, Local, Registrations},
 };
 use lictor_config::agent::Settings;
-use lictor_io::{clock, problems::Code, supervisor::Supervisor, task::SpawnBoxed, telemetry::Telemetry};
+use lictor_io::{
+    clock,
+    problems::Code,
+    supervisor::Supervisor,
+    task::{SpawnBoxed, spawn_until},
+    telemetry::Telemetry,
+};
 use lictor_mesh::{Mesh, xds::Xds};
 use open::{STOP_LIMIT, TOKENS_REFUSED, configure_cluster, open_cluster, read_seed, secure_rpc};
 use shared::{LiveSettings, Metrics, Shared};
@@ -83,6 +90,11 @@ impl Agent {
         resources: Resources,
         read_config: ReadConfig,
     ) -> Result<Agent, String> {
+        // Queries may be waiting in inherited sockets, and an invited agent is the name server of its host.
+        let serves = CancellationToken::new();
+        if resources.activation.dns.udp.is_empty() && !settings.reloadable.tls.auto_encrypt.is_invited {
+            serves.cancel();
+        }
         let mut listeners = Listeners::bind(&identity, &settings, resources.activation, &resources.tls)?;
         let audit = Arc::<AuditLog>::default();
         let audit_file = audit.prepare(settings.reloadable.audit.take())?;
@@ -139,6 +151,11 @@ impl Agent {
         if settings.containers.is_some() {
             local.await_containers();
         }
+        let is_permanent = settings.is_permanent
+            && keeper.as_ref().is_some_and(|keeper| keeper.is_ephemeral() != Some(true));
+        if let Some(data_dir) = state_dir.filter(|_| is_permanent) {
+            local.set_past(local::read_past(data_dir));
+        }
         local.set_sidecar_ports(settings.sidecar_ports.clone());
         local.reload(take(&mut reloadable.services), take(&mut reloadable.checks));
         let (registrations, storage_files) =
@@ -166,6 +183,8 @@ impl Agent {
             audit,
             token_stored: CancellationToken::new(),
             leave_requested: CancellationToken::new(),
+            serves,
+            departure: Departure { is_configured: is_permanent, ..Departure::default() },
             data_dir: state_dir.map(Into::into),
             read_config,
             reload_warnings: OnceLock::new(),
@@ -183,6 +202,10 @@ impl Agent {
         tasks.spawn_boxed(local::process_check_results(registrations.clone(), results_queue, stop.clone()));
         let sync = local::run(registrations.clone(), membership.leave_started.clone(), stop.clone());
         shared.spawn_with_token(sync, &mut tasks, &stop);
+        if settings.watches_listeners {
+            spawn_until(&mut tasks, &stop, local::watch_listeners(registrations.clone()));
+        }
+        shared.stay_present(&mut tasks, &stop);
         shared.follow_standing(&pool, &mut tasks, &stop);
         let joins = Joins { lan: pool.joining.addresses.clone(), wan: wan_pool.joining.addresses.clone() };
         shared.run_pools((pool, pool_task), (wan_pool, wan_task), &agent_tls, &mut tasks, &stop);
@@ -247,8 +270,10 @@ impl Agent {
     /// one, the future ends after 10 seconds, because there may be no leader before further servers are started.
     pub fn ready(&self) -> impl Future<Output = ()> + use<> {
         let mut ready = self.shared.cluster.ready();
+        let serves = self.shared.serves.clone();
         async move {
-            let _timeout = tokio::time::timeout(READY_TIMEOUT, ready.wait_for(|ready| *ready)).await;
+            drop(tokio::time::timeout(READY_TIMEOUT, ready.wait_for(|ready| *ready)).await);
+            serves.cancelled().await;
         }
     }
 
@@ -260,6 +285,16 @@ impl Agent {
     /// Leaves the datacenter, see [`Shared::leave_datacenter`].
     pub async fn leave(&self) -> bool {
         self.shared.leave_datacenter().await
+    }
+
+    /// Returns whether this host stays in the catalog until an operator removes it.
+    pub fn is_permanent(&self) -> bool {
+        self.shared.is_permanent()
+    }
+
+    /// Tells the other agents that the agent of this permanent host restarts, or stops with its host.
+    pub async fn announce_stop(&self) {
+        self.shared.announce_stop().await;
     }
 
     /// Returns when a task has ended unexpectedly. The agent should stop then.

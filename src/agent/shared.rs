@@ -15,7 +15,7 @@ use super::{
     backup::Backups,
     dns::zones::Zones,
     gossip::{membership::Membership, wan::Wan},
-    host::{interfaces, resolv_conf::HostRecursors},
+    host::{interfaces, presence::Departure, resolv_conf::HostRecursors},
     resources::ReadConfig,
 };
 use lictor_admission::{
@@ -64,6 +64,9 @@ pub struct Shared {
     pub token_stored: CancellationToken,
     /// Cancelled when a client asks this agent to leave.
     pub leave_requested: CancellationToken,
+    /// Cancelled once the agent reads the requests of clients.
+    pub serves: CancellationToken,
+    pub departure: Departure,
     /// Why the servers do not let this agent go on.
     pub objection: watch::Sender<Option<Objection>>,
     /// The results of the reloads.

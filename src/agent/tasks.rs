@@ -9,10 +9,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
     backup,
-    dns::{datacenters, failed_hosts, forward, freshness, rights, transfers, zones},
+    dns::{datacenters, failed_hosts, forward, freshness, rights, start, transfers, zones},
     gossip::{blocked_packets, health_reports, membership, shortage, wan},
     history,
-    host::{certificates, interfaces, standing},
+    host::{certificates, interfaces, presence, standing},
     http::metrics,
     rpc::{audit::AuditedHandler, handler::RpcHandler},
     shared::Shared,
@@ -44,6 +44,29 @@ impl Shared {
             stop.run_until_cancelled(stored.cancelled()).await;
             task.await;
         });
+    }
+
+    /// Starts a task that reads the requests of clients, once the agent can answer them.
+    fn spawn_listener(
+        &self,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+        listener: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let serves = stop.clone().run_until_cancelled_owned(self.serves.clone().cancelled_owned());
+        tasks.spawn_boxed(async move {
+            if serves.await.is_some() {
+                listener.await;
+            }
+        });
+    }
+
+    /// Starts the tasks that prepare a permanent host for a restart.
+    pub(super) fn stay_present(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+        if let Some(data_dir) = self.data_dir.as_ref().filter(|_| self.departure.is_configured) {
+            tasks.spawn_boxed(self.registrations.remember_checks(data_dir, stop.clone()));
+            spawn_until(tasks, stop, presence::announce(self.clone()));
+        }
     }
 
     /// Starts the tasks that follow the LAN pool and the WAN pool, report health by gossip, and record the history.
@@ -284,8 +307,13 @@ impl Shared {
             false => server.with_forwarder(Arc::new(forward::DnsForward { cluster: self.cluster.clone() })),
         };
         let handler = dns::ForwardHandler::new(published.clone(), forwarder);
+        spawn_until(
+            tasks,
+            stop,
+            start::open_when_ready(self.cluster.clone(), published.clone(), self.serves.clone()),
+        );
         let (https_queries, served) = server.start(published, stop.clone());
-        tasks.spawn_boxed(async move {
+        self.spawn_listener(tasks, stop, async move {
             if let Err(error) = served.await {
                 tracing::error!(%error, "the DNS server failed");
             }
@@ -337,7 +365,7 @@ impl Shared {
                 tracing::error!(%error, "the server for gRPC failed");
             }
         });
-        tasks.spawn_boxed(async move {
+        self.spawn_listener(tasks, stop, async move {
             if let Err(error) = http.run(api).await {
                 tracing::error!(%error, "the HTTP server failed");
             }

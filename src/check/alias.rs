@@ -7,7 +7,9 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use super::{Alias, probe::ProbeResult};
-use lictor_catalog::{Catalog, Check, Key, RESTORED_SERF_HEALTH, SERF_HEALTH, Status, Text, Topic, fold};
+use lictor_catalog::{
+    Catalog, Check, HOST_SHUTDOWN, Key, RESTORED_SERF_HEALTH, SERF_HEALTH, Status, Text, Topic, fold,
+};
 
 /// The alias checks of this agent, by lower-case ID.
 pub type Aliases = HashMap<Key, Alias>;
@@ -77,6 +79,8 @@ impl Evaluation {
         let node_checks = node_checks.filter(|check| !(alias.node.is_empty() && &*check.id == SERF_HEALTH));
         // This check fails once Consul's agent has stopped, and stays until this agent has written its node.
         let node_checks = node_checks.filter(|check| !(is_own && &*check.id == RESTORED_SERF_HEALTH));
+        // The programs still run at the start of a shutdown, so their sessions must stay.
+        let node_checks = node_checks.filter(|check| &*check.id != HOST_SHUTDOWN);
         for check in node_checks.chain(instance.into_iter().flat_map(|instance| instance.checks.iter())) {
             let id = fold(&check.id);
             match aliases.get(&*id).filter(|_| is_own) {

@@ -24,7 +24,7 @@ pub use output::cut_output;
 #[cfg(any(test, debug_assertions))]
 pub use probe::fuzz;
 pub use probe::{HttpProbe, ProbeResult, Trust, run_command};
-pub use runner::{CheckUpdate, HINDERED_MAX, Runner, Settings};
+pub use runner::{CheckUpdate, HINDERED_MAX, Resumption, Runner, Settings};
 pub use sidecar::{SIDECAR_CHECK, SIDECAR_SUFFIX, default_check_ids};
 pub use spec::Invalid;
 pub use verdict::Verdict;

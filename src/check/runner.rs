@@ -12,7 +12,7 @@ use std::{
 
 use nix::sys::resource::{Resource, getrlimit};
 use tokio::{
-    sync::{Semaphore, mpsc, watch},
+    sync::{Notify, Semaphore, mpsc, watch},
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep_until, timeout},
 };
@@ -44,6 +44,15 @@ pub struct Settings {
     pub discard_output: bool,
 }
 
+/// How a check continues after a restart of the agent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Resumption {
+    /// It has this status until its probes say otherwise.
+    Probe(Status),
+    /// This much of its TTL is left.
+    Ttl(Duration),
+}
+
 /// The checks that run on this agent.
 pub struct Runner {
     running: HashMap<Key, Running>,
@@ -60,6 +69,8 @@ struct Running {
     task: AbortHandle,
     /// Cancelled when the check is removed, so that a running probe stops its program.
     cancel: CancellationToken,
+    /// Starts a probe before its time.
+    early: Arc<Notify>,
     generation: u64,
     /// Reports of the program, for a TTL check.
     reports: Option<watch::Sender<Report>>,
@@ -69,6 +80,7 @@ struct Running {
 struct Report {
     output: String,
     generation: u64,
+    expires: Instant,
 }
 
 /// State that all tasks of a runner share.
@@ -101,7 +113,7 @@ const HINDERED_RETRY: Duration = Duration::from_secs(10);
 /// times a second instead of a thousand times.
 const TICK: Duration = Duration::from_millis(50);
 /// Number of new checks within [`BURST_TIME`] whose first probe starts within [`FIRST_PROBE_WAIT`], so that a new
-/// instance is soon in DNS. Further ones are spread over their interval.
+/// instance is soon in DNS. Further ones follow in groups of this size.
 const PROMPT_CHECKS_MAX: usize = 16;
 const BURST_TIME: Duration = Duration::from_secs(1);
 const FIRST_PROBE_WAIT: Duration = Duration::from_millis(500);
@@ -162,8 +174,32 @@ impl Runner {
             return;
         }
         self.remove(&id);
-        let running = self.start(definition.clone());
+        let running = self.start(definition.clone(), None);
         self.running.insert(id, running);
+    }
+
+    /// Starts a check that ran before a restart of the agent. `output` is that of its last report.
+    pub fn resume(&mut self, definition: &Definition, resumption: Resumption, output: &str) {
+        self.remove(&definition.id);
+        let running = self.start(definition.clone(), Some(resumption));
+        running
+            .reports
+            .iter()
+            .for_each(|reports| reports.send_modify(|report| report.output = output.into()));
+        self.running.insert(fold(&definition.id).into(), running);
+    }
+
+    /// Runs the probe of a check now, in addition to its regular runs.
+    pub fn run_now(&self, id: &str) {
+        if let Some(running) = self.running.get(&*fold(id)) {
+            running.early.notify_one();
+        }
+    }
+
+    /// Returns the time until a TTL check expires.
+    pub fn ttl_left(&self, id: &str) -> Option<Duration> {
+        let expires = self.running.get(&*fold(id))?.reports.as_ref()?.borrow().expires;
+        Some(expires.saturating_duration_since(Instant::now()))
     }
 
     /// Stops a check if it runs.
@@ -213,22 +249,27 @@ impl Runner {
 
     fn renew_ttl(&mut self, id: &str, output: Option<&str>) {
         let Some(running) = self.running.get_mut(&*fold(id)) else { return };
-        let Some(reports) = &running.reports else { return };
+        let (Some(reports), Kind::Ttl(ttl)) = (&running.reports, &running.definition.kind) else { return };
         self.generation += 1;
         running.generation = self.generation;
         reports.send_modify(|report| {
             report.generation = running.generation;
+            report.expires = Instant::now() + *ttl;
             report.output = output.map_or_else(|| std::mem::take(&mut report.output), str::to_string);
         });
     }
 
-    fn start(&mut self, definition: Definition) -> Running {
+    fn start(&mut self, definition: Definition, resumption: Option<Resumption>) -> Running {
         self.generation += 1;
         let (shared, generation) = (self.shared.clone(), self.generation);
         let (mut reports, id, cancel) = (None, definition.id.clone(), CancellationToken::new());
+        let early = Arc::<Notify>::default();
         let task = match &definition.kind {
             Kind::Ttl(ttl) => {
-                let (sender, receiver) = watch::channel(Report { output: String::new(), generation });
+                let left = if let Some(Resumption::Ttl(left)) = resumption { left.min(*ttl) } else { *ttl };
+                let expires = Instant::now() + left;
+                let (sender, receiver) =
+                    watch::channel(Report { output: String::new(), generation, expires });
                 reports = Some(sender);
                 self.tasks.spawn_boxed(run_ttl(id, *ttl, receiver, shared))
             }
@@ -237,29 +278,39 @@ impl Runner {
                 self.tasks.spawn_boxed(run_alias(id, alias.clone(), generation, shared))
             }
             _ => {
-                let first = self.first_probe(&definition, Instant::now());
+                let first = self.first_probe(&definition, resumption.is_some(), Instant::now());
+                let verdict = match &resumption {
+                    Some(Resumption::Probe(status)) => Verdict::resume(definition.thresholds, status),
+                    _ => Verdict::new(definition.thresholds),
+                };
                 self.tasks.spawn_boxed(run_probe_loop(
                     definition.clone(),
                     first,
+                    verdict,
+                    early.clone(),
                     generation,
                     shared,
                     cancel.clone(),
                 ))
             }
         };
-        Running { definition, task, cancel, generation, reports }
+        Running { definition, task, cancel, early, generation, reports }
     }
 
     /// Returns a random time for the first probe of a new check. A check whose definition has a status keeps
     /// it for up to an interval.
-    fn first_probe(&mut self, definition: &Definition, now: Instant) -> Instant {
+    fn first_probe(&mut self, definition: &Definition, is_resumed: bool, now: Instant) -> Instant {
         if definition.probes_sidecar() {
             return now;
         }
         let ((start, count), interval) = (self.burst, definition.interval);
         self.burst = if now < start + BURST_TIME { (start, count + 1) } else { (now, 1) };
-        let is_prompt = definition.status.is_none() && self.burst.1 <= PROMPT_CHECKS_MAX;
-        now + if is_prompt { interval.min(FIRST_PROBE_WAIT) } else { interval }.mul_f64(fastrand::f64())
+        if definition.status.is_some() && !is_resumed {
+            return now + interval.mul_f64(fastrand::f64());
+        }
+        let group = (self.burst.1 - 1) / PROMPT_CHECKS_MAX;
+        let wait = FIRST_PROBE_WAIT.mul_f64(group as f64 + fastrand::f64());
+        now + Duration::from_nanos_u128(wait.as_nanos() % interval.as_nanos().max(1))
     }
 }
 
@@ -293,18 +344,22 @@ fn connections_max() -> usize {
 async fn run_probe_loop(
     definition: Definition,
     mut next: Instant,
+    mut verdict: Verdict,
+    early: Arc<Notify>,
     generation: u64,
     shared: Arc<Shared>,
     cancel: CancellationToken,
 ) {
     let check_max = definition.output_bytes_max.unwrap_or(usize::MAX);
     let output_bytes_max = check_max.min(shared.settings.output_bytes_max);
-    let mut verdict = Verdict::new(definition.thresholds);
     // Time until which the check keeps its status. `None` if the agent could run the last probe.
     let mut kept_until = None;
     loop {
         let wait = async {
-            sleep_until(next_tick(shared.start, next)).await;
+            tokio::select! {
+                () = sleep_until(next_tick(shared.start, next)) => {}
+                () = early.notified() => {}
+            }
             shared.semaphore_for(&definition.kind).acquire().await
         };
         let permit = tokio::select! {
@@ -348,6 +403,10 @@ async fn run_probe_loop(
 /// Returns the next start after `now` that is a whole number of intervals after `due`. Missed runs are
 /// skipped, so that checks that were delayed together do not run together from then on.
 fn next_run(due: Instant, interval: Duration, now: Instant) -> Instant {
+    // An early run does not replace a regular one.
+    if now < due {
+        return due;
+    }
     let late = now.saturating_duration_since(due);
     let to_come = interval.as_nanos() - late.as_nanos() % interval.as_nanos().max(1);
     due + late + Duration::from_nanos_u128(to_come)
@@ -395,8 +454,8 @@ async fn run_alias(id: Text, alias: Alias, generation: u64, shared: Arc<Shared>)
 /// Makes a TTL check critical when its program has not reported for `ttl`, until it reports again. An agent without
 /// file descriptors accepts no reports, so the time starts again after that.
 async fn run_ttl(id: Text, ttl: Duration, mut reports: watch::Receiver<Report>, shared: Arc<Shared>) {
-    let mut renewed = Instant::now();
-    let mut deadline = Some(renewed + ttl);
+    let mut expires = reports.borrow().expires;
+    let mut deadline = Some(expires);
     loop {
         let expiry = async {
             match deadline {
@@ -408,14 +467,14 @@ async fn run_ttl(id: Text, ttl: Duration, mut reports: watch::Receiver<Report>, 
             biased;
             change = reports.changed() => match change {
                 Ok(()) => {
-                    renewed = Instant::now();
-                    deadline = Some(renewed + ttl);
+                    expires = reports.borrow().expires;
+                    deadline = Some(expires);
                 }
                 Err(_) => return,
             },
             () = expiry => {
                 shared.shortage().test_descriptors();
-                deadline = extended_ttl(renewed, ttl, shared.shortage().without_descriptors(), Instant::now());
+                deadline = extended_ttl(expires, ttl, shared.shortage().without_descriptors(), Instant::now());
                 if deadline.is_some() {
                     continue;
                 }
@@ -436,8 +495,8 @@ async fn run_ttl(id: Text, ttl: Duration, mut reports: watch::Receiver<Report>, 
 }
 
 /// Returns the later end of a TTL that has run out, if the agent could not accept reports at the time `hindered`.
-fn extended_ttl(renewed: Instant, ttl: Duration, hindered: Option<Instant>, now: Instant) -> Option<Instant> {
-    let latest = renewed + ttl + HINDERED_MAX;
+fn extended_ttl(expired: Instant, ttl: Duration, hindered: Option<Instant>, now: Instant) -> Option<Instant> {
+    let latest = expired + HINDERED_MAX;
     Some((hindered? + ttl).min(latest)).filter(|end| now < *end)
 }
 
@@ -605,7 +664,7 @@ pub(super) mod tests {
         ];
         for (hindered, now, expected) in table {
             let at = |second| start + secs(second);
-            let end = extended_ttl(at(100), secs(30), hindered.map(at), at(now));
+            let end = extended_ttl(at(130), secs(30), hindered.map(at), at(now));
             assert_eq!(end, expected.map(at), "{hindered:?} at {now}");
         }
     }

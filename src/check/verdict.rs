@@ -28,6 +28,14 @@ impl Verdict {
         }
     }
 
+    /// Continues with a status from before a restart, so that the thresholds also apply to the first result.
+    pub(crate) fn resume(thresholds: Thresholds, status: &Status) -> Self {
+        match status {
+            Status::Critical => Verdict { successes: 0, ..Verdict::new(thresholds) },
+            _ => Verdict { failures: 0, ..Verdict::new(thresholds) },
+        }
+    }
+
     /// Records a result. Returns the new status, or `None` if too few results in a row agree.
     pub fn record(&mut self, result: Status) -> Option<Status> {
         if result != Status::Critical {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use uuid::Uuid;
 
-use lictor_catalog::{NodeEntry, SERF_HEALTH};
+use lictor_catalog::{HOST_SHUTDOWN, NodeEntry, SERF_HEALTH};
 
 /// Key of the metadata that an agent writes into its node. So does the leader, if it creates that node.
 pub const VERSION_META: &str = "consul-version";
@@ -20,6 +20,11 @@ pub fn is_of_agent(entry: &NodeEntry) -> bool {
 pub(crate) fn is_claimed_by(entry: &NodeEntry, id: Option<Uuid>, address: IpAddr) -> bool {
     let node = entry.node();
     has_member_check(entry) || is_of_agent(entry) && node.id == id && node.address.parse() == Ok(address)
+}
+
+/// Returns whether the host of a node has shut down in order, and its agent has not returned yet.
+pub(crate) fn is_shut_down(entry: &NodeEntry) -> bool {
+    entry.checks().iter().any(|check| *check.id == *HOST_SHUTDOWN)
 }
 
 fn has_member_check(entry: &NodeEntry) -> bool {

@@ -3,13 +3,16 @@
 use std::{collections::BTreeSet, future::pending, net::SocketAddr, sync::Arc, time::Duration};
 
 use super::{
+    agent_node::is_shut_down,
     problems,
     router::{Consistency, Contact, Place, Rules, Sender},
     server::metrics::WriteDurations,
     state::{Cluster, Role},
     write_error::WriteError,
 };
-use lictor_catalog::{Command, Key, NodeCoordinate, Reply, RowKey, Secret, Subscribe};
+use lictor_catalog::{
+    Command, HOST_SHUTDOWN, Key, NodeCoordinate, Reply, RowKey, Secret, Subscribe, Text, fold,
+};
 use lictor_io::telemetry::{Metric, ReadSummary};
 use lictor_raft::publish::Published;
 use lictor_rpc::{Attribution, CallError, Failure};
@@ -37,6 +40,25 @@ impl Cluster {
             Some(replica) => replica.changed_rows(index),
             None => self.raft()?.recent_changes().lock().since(index),
         }
+    }
+
+    /// Returns the IDs of the checks on which the sessions of this agent's node depend. `None` if no server names them.
+    pub(crate) async fn own_session_checks(&self) -> Option<Vec<Text>> {
+        let node = &self.identity.node_name;
+        match self.raft() {
+            Some(raft) => Some(raft.catalog().session_checks(node)),
+            None => self.rpc.session_checks(node.clone(), self.tokens().own()).await,
+        }
+    }
+
+    /// Returns whether a server has stored that this host shuts down.
+    pub async fn has_own_shutdown(&self) -> bool {
+        let node = &self.identity.node_name;
+        if let Some(raft) = self.raft() {
+            return raft.catalog().node(&fold(node)).is_some_and(|entry| is_shut_down(entry));
+        }
+        let rows = self.rpc.node(node, &Default::default(), self.tokens().own()).await;
+        rows.ok().flatten().is_some_and(|rows| rows.checks.iter().any(|check| *check.id == *HOST_SHUTDOWN))
     }
 
     /// Returns the source in which alias checks find their targets. On a client agent it has only these nodes.

@@ -117,6 +117,7 @@ pub fn known(cluster: &Cluster) -> Vec<Problem> {
         problems.extend(fault.map(|fault| of_server(node, fault)));
     }
     problems.extend(server.lost_servers().iter().map(of_lost_server));
+    problems.extend(server.absent_hosts());
     problems.extend(
         server
             .clock_problems()
@@ -189,6 +190,9 @@ pub fn affecting(cluster: &Cluster, service: &str, copied: &[&str]) -> Vec<Probl
     problems.retain(|problem| match Kind::named(&problem.kind) {
         Some(Kind::RegistrationBlocked) => {
             !service.is_empty() && problem.service.eq_ignore_ascii_case(service)
+        }
+        Some(Kind::WorkFails) if problem.code == Code::ServiceListensElsewhere.row().name => {
+            problem.service.eq_ignore_ascii_case(service)
         }
         Some(Kind::SourceLags) => copied.iter().any(|node| node.eq_ignore_ascii_case(&problem.node)),
         Some(Kind::DnsTokenInvalid | Kind::ReplicaUnusable) => problem.node == *node,

@@ -49,6 +49,10 @@ pub struct Reloadable {
 pub struct Settings {
     pub reloadable: Reloadable,
     pub checks: check::Settings,
+    /// Whether the agent watches the TCP listeners of its host.
+    pub watches_listeners: bool,
+    /// Whether the host stays in the catalog during a restart and a reboot, unless the servers know it as ephemeral.
+    pub is_permanent: bool,
     pub dns_addrs: Vec<SocketAddr>,
     /// Addresses of DNS over TLS.
     pub dns_tls_addrs: Vec<SocketAddr>,

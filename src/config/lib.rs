@@ -152,7 +152,11 @@ impl Config {
             ("addresses.http or unix_sockets", old.http_sockets != new.http_sockets),
             ("check_output_max_size", old.checks.output_bytes_max != new.checks.output_bytes_max),
             ("discard_check_output", old.checks.discard_output != new.checks.discard_output),
-            ("leave_on_terminate", self.leave_on_terminate != other.leave_on_terminate),
+            (
+                "leave_on_terminate",
+                self.leave_on_terminate != other.leave_on_terminate || old.is_permanent != new.is_permanent,
+            ),
+            ("lictor.watch_listeners", old.watches_listeners != new.watches_listeners),
             ("skip_leave_on_interrupt", self.skip_leave_on_interrupt != other.skip_leave_on_interrupt),
             ("log_json", self.log.json != other.log.json),
             ("log_file or log_rotate_…", self.log.file != other.log.file),

@@ -101,6 +101,8 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
             output_bytes_max: read_output_max(&mut top).unwrap_or(4096),
             discard_output: top.bool("discard_check_output").unwrap_or(false),
         },
+        watches_listeners: true,
+        is_permanent: crate::own_address::is_invited(&mut top) && top.peek("leave_on_terminate").is_none(),
         dns_addrs: Vec::new(),
         dns_tls_addrs: Vec::new(),
         http_addrs: Vec::new(),
@@ -501,6 +503,7 @@ fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
     own.take("invited");
     own.take("https");
     dns.recursion.from = addresses::read_networks(&mut own, "recursion_from");
+    agent.watches_listeners = own.bool("watch_listeners").unwrap_or(true);
     agent.free_bytes_min = own.bytes("free_bytes_min").unwrap_or(agent.free_bytes_min);
     let archive_bytes_max = own.bytes("snapshot_bytes_max");
     http.limits.archive_bytes_max = archive_bytes_max.unwrap_or(http.limits.archive_bytes_max);

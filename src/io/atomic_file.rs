@@ -36,8 +36,18 @@ pub fn write(path: &Path, bytes: &[u8]) -> Result<(), String> {
     sync_directory(directory)
 }
 
+/// Replaces a file so that it survives the end of this process. A power failure may damage it.
+pub fn write_without_sync(path: &Path, bytes: &[u8]) -> Result<(), String> {
+    write_temporary(path, bytes, |_| Ok(()))?;
+    replace(path)
+}
+
 /// Writes new content to the temporary file of `path`, and syncs it. [`replace`] or [`discard`] must follow.
 pub fn prepare(path: &Path, bytes: &[u8]) -> Result<(), String> {
+    write_temporary(path, bytes, disk::sync_all)
+}
+
+fn write_temporary(path: &Path, bytes: &[u8], finish: fn(&File) -> io::Result<()>) -> Result<(), String> {
     let temporary = with_suffix(path, "tmp");
     let written = || {
         // Root also writes into directories of the agent's user, who must not redirect that with a link.
@@ -48,7 +58,7 @@ pub fn prepare(path: &Path, bytes: &[u8]) -> Result<(), String> {
         options.write(true).create(true).truncate(true).mode(0o600).custom_flags(nix::libc::O_NOFOLLOW);
         let file = options.open(&temporary)?;
         disk::append(&file, bytes)?;
-        disk::sync_all(&file)
+        finish(&file)
     };
     written().map_err(with_path(&temporary)).inspect_err(|_| discard(path))
 }

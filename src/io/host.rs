@@ -93,6 +93,12 @@ pub fn system_file(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
+/// Returns a text that changes with each boot of this host. It is empty if the system has none.
+pub fn boot_id() -> String {
+    if_simulated!(|world| world.boot_id());
+    system_file("/proc/sys/kernel/random/boot_id").trim().into()
+}
+
 /// Returns the addresses of all network interfaces. If they cannot be read, there are none.
 pub fn interfaces() -> Vec<InterfaceAddress> {
     if_simulated!(|_world| Vec::new());

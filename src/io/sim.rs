@@ -27,6 +27,8 @@ pub trait World: Sync {
     fn connect(&self, from: IpAddr, to: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>>;
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Datagram>>;
+    /// Returns the addresses of the TCP listeners on the host.
+    fn listeners(&self) -> Vec<SocketAddr>;
 
     /// Is pending while the process is frozen.
     fn poll_running(&self, cx: &mut Context) -> Poll<()>;
@@ -45,6 +47,7 @@ pub trait World: Sync {
     fn sync(&self, file: &File) -> io::Result<()>;
     fn free_bytes(&self, folder: &Path) -> Option<u64>;
 
+    fn boot_id(&self) -> String;
     fn signals(&self) -> mpsc::Receiver<Signal>;
     fn variable(&self, name: &str) -> Option<String>;
     fn write(&self, to: Output, bytes: &[u8]);

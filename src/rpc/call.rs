@@ -280,9 +280,21 @@ impl Client {
         token: Secret,
     ) -> BoxFuture<'a, Result<(Option<Rows>, u32), CallError>> {
         Box::pin(async move {
-            let request = NodeRequest { node: node.clone(), known: known.clone(), token };
+            let request =
+                NodeRequest { node: node.clone(), known: known.clone(), token, wants_sessions: false };
             self.call(Kind::Read, self.time_limit(), move |sender| Box::pin(rows(sender, request.clone())))
                 .await
+        })
+    }
+
+    /// Returns the IDs of the checks on which the sessions of a node depend. `None` if no server names them.
+    pub fn session_checks(&self, node: Text, token: Secret) -> BoxFuture<'_, Option<Vec<Text>>> {
+        Box::pin(async move {
+            let request = NodeRequest { node, token, wants_sessions: true, ..NodeRequest::default() };
+            let limit = self.time_limit();
+            self.call(Kind::Read, limit, move |sender| Box::pin(session_checks(sender, request.clone())))
+                .await
+                .ok()?
         })
     }
 
@@ -675,4 +687,11 @@ async fn rows(sender: Sender, request: NodeRequest) -> Result<(Option<Rows>, u32
         part.add_to(&mut rows);
     }
     Ok((Some(rows), version))
+}
+
+async fn session_checks(sender: Sender, request: NodeRequest) -> Result<Option<Vec<Text>>, Status> {
+    let mut parts = streaming(sender, dispatch::NODE, tokio_stream::once(encode(&request)?)).await?;
+    let Some(part) = parts.message().await? else { return Ok(None) };
+    let response: NodeResponse = decode(&part)?;
+    Ok(response.session_checks)
 }

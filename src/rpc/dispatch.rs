@@ -167,10 +167,14 @@ fn grpc() -> Grpc<Encoded> {
 
 /// Sends the rows of a node, or reports that their digest equals the client's.
 async fn node(handler: Arc<dyn Handler>, request: Bytes) -> Result<Parts, Status> {
-    let NodeRequest { node, known, token } = decode(&request)?;
+    let NodeRequest { node, known, token, wants_sessions } = decode(&request)?;
     let command_version = handler.command_version();
-    let entry = handler.node(node, token).await?;
+    let entry = handler.clone().node(node.clone(), token.clone()).await?;
     let parts = match Rows::digest(entry.as_deref()) == known {
+        _ if wants_sessions => {
+            let session_checks = handler.session_checks(node, token).await;
+            vec![NodeResponse { session_checks, ..NodeResponse::default() }]
+        }
         true => vec![NodeResponse { same: true, ..NodeResponse::default() }],
         false => Rows::parts(entry.as_deref()),
     };

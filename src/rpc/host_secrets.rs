@@ -52,6 +52,8 @@ pub struct HostSecrets {
     pub client_keys: BTreeSet<Uuid>,
     /// What the servers have stored about the agent.
     pub agent: Option<HostAgent>,
+    /// Whether the servers remove the host once it is gone. Those before 0.3.0 do not say it.
+    pub is_ephemeral: Option<bool>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -46,6 +46,11 @@ pub trait Handler: Send + Sync + 'static {
     /// Returns a node with what the owner of a token may read on it. `None` if there is no such node.
     fn node(self: Arc<Self>, name: Text, token: Secret) -> Pending<Result<Option<Arc<NodeEntry>>, Failure>>;
 
+    /// Returns the IDs of the checks on which the sessions of a node depend. `None` unless the token may write the node.
+    fn session_checks(self: Arc<Self>, _node: Text, _token: Secret) -> Pending<Option<Vec<Text>>> {
+        Box::pin(async { None })
+    }
+
     /// Returns the newest version of commands that all servers understand.
     fn command_version(&self) -> u32 {
         COMMAND_VERSION
@@ -417,6 +422,8 @@ pub(super) struct NodeRequest {
     /// Digest of the client's rows; see [`Rows::digest`].
     pub known: Bytes,
     pub token: Secret,
+    /// Whether the client wants [`Handler::session_checks`] instead of the rows.
+    pub wants_sessions: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -17,7 +17,7 @@ pub struct Problem {
     pub code: Cow<'static, str>,
     /// The agent that has the fault. Empty if it concerns the datacenter.
     pub node: Text,
-    /// The service that is affected, if there is one.
+    /// The service that is affected, if there is one. A missing host has several, with commas between them.
     pub service: Text,
     /// What is wrong. It names no node and no service, because a client may lack the right to read their names.
     pub text: String,

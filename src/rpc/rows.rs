@@ -35,6 +35,8 @@ pub(super) struct NodeResponse {
     pub same: bool,
     /// See [`Handler::command_version`](super::Handler::command_version). Servers before version 7 do not send it.
     pub command_version: u32,
+    /// See [`Handler::session_checks`](super::Handler::session_checks). Servers before 0.3.0 do not send it.
+    pub session_checks: Option<Vec<lictor_catalog::Text>>,
     pub node: Option<Node>,
     pub checks: Vec<Check>,
     pub services: Vec<ServiceRows>,

@@ -47,7 +47,6 @@ exceptions! {
     RemovedVoter: Choice("members.md", "The leader removes a failed server from the Raft peers"),
     ExitAfterFailedSync: Choice("reference/membership.md", "The server exits, because it cannot know what its disk has stored"),
     AuditLineNearCrash: Choice("reference/audit-lines.md", "The lines of its last requests are then missing"),
-    CheckStartsCritical: KnownDefect("The restart of an agent takes its healthy instances out."),
     ClientLosesOtherDatacenter: KnownDefect("A client agent with its own token has no replica of another datacenter."),
     StatusMissesOtherDatacenter: KnownDefect("A wrong answer for another datacenter can be unmarked, with a green status."),
     UnwrittenFailure: KnownDefect("If a host cannot write a failure, the catalog and other datacenters keep the instance."),

@@ -2,9 +2,10 @@
 
 use std::{
     fs,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     process::Command,
+    task::{Context, Waker},
     time::Duration,
 };
 
@@ -12,12 +13,16 @@ use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
 use crate::{
-    simulator::links::links,
+    simulator::{
+        links::{LOOPBACK, links},
+        now, tcp,
+    },
     support::{
         DEADLINE, Finished, Folder, LICTOR, MACHINE, Process, exchange_tcp, fresh_address, machine, piped,
         query, run, system::thread, try_request, wait_for,
     },
 };
+use lictor_io::sim::Listener;
 
 pub struct Site {
     pub name: &'static str,
@@ -107,6 +112,38 @@ impl Site {
     pub fn restart(&mut self) {
         self.start();
         self.agent.as_ref().unwrap().wait_for_log("Log data will now stream");
+    }
+
+    /// Stops the agent as systemd does, and returns its exit code.
+    pub fn stop(&mut self) -> Option<i32> {
+        let agent = self.agent.as_mut().unwrap();
+        agent.signal("TERM");
+        agent.exit_code()
+    }
+
+    /// Writes a service into a file with its name, and loads that.
+    pub fn define(&self, service: &Value) {
+        let file = format!("{}.json", service["name"].as_str().unwrap());
+        self.folder.write(&file, &json!({"service": service}).to_string());
+        self.run(&["reload"]).success();
+    }
+
+    /// Sends a write that must succeed, on the first server.
+    pub fn administer(&self, path: &str, body: &Value) -> Value {
+        let (status, text) = self.request(&self.token("admin"), "PUT", path, &body.to_string());
+        assert_eq!(status, 200, "{text}");
+        serde_json::from_str(&text).unwrap()
+    }
+
+    /// Creates a session that depends on a host and on these checks, on the first server.
+    pub fn create_session(&self, host: &Site, checks: &[&str]) -> String {
+        let checks = [&["serfHealth"], checks].concat();
+        let created = self.administer("/v1/session/create", &json!({"Node": host.name, "Checks": checks}));
+        created["ID"].as_str().unwrap().into()
+    }
+
+    pub fn has_session(&self, id: &str) -> bool {
+        self.request(&self.token("admin"), "GET", "/v1/session/list", "").1.contains(id)
     }
 
     /// Stops the agent, and deletes all that it has stored.
@@ -214,6 +251,45 @@ impl Site {
         let refused = run(&mut self.init(&[invitation]));
         assert!(!refused.is_success() && refused.stderr.contains(reason), "{}", refused.text());
         assert_eq!(fs::read_dir(&self.folder).unwrap().count(), 0, "{}", refused.text());
+    }
+}
+
+/// A user's program, which listens on loopback.
+pub struct Program {
+    pub address: SocketAddr,
+    listener: Option<tcp::Listener>,
+}
+
+impl Program {
+    pub fn start() -> Program {
+        let listener = tcp::Listener::bind((LOOPBACK, 0).into()).unwrap();
+        Program { address: listener.local_addr().unwrap(), listener: Some(listener) }
+    }
+
+    pub fn set_running(&mut self, is_running: bool) {
+        self.listener = is_running.then(|| tcp::Listener::bind(self.address).unwrap());
+    }
+
+    /// Returns a service whose check connects to this program, and has these further keys.
+    pub fn service(&self, name: &str, mut check: Value) -> Value {
+        check["tcp"] = json!(self.address);
+        check.as_object_mut().unwrap().entry("interval").or_insert("10s".into());
+        json!({"name": name, "port": self.address.port(), "check": check})
+    }
+
+    /// Accepts the connections since its last start, and returns their number.
+    pub fn connections(&self) -> usize {
+        let listener = self.listener.as_ref().unwrap();
+        (0..).take_while(|_| listener.poll_accept(&mut Context::from_waker(Waker::noop())).is_ready()).count()
+    }
+}
+
+/// Checks without a pause that an agent returns exactly these hosts for a name.
+#[track_caller]
+pub fn watch_closely(site: &Site, name: &str, hosts: &[&Site], secs: u64) {
+    let start = now();
+    while now() < start + 1000 * secs {
+        assert_eq!(site.resolve(name), addresses(hosts), "after {} ms", now() - start);
     }
 }
 

@@ -115,6 +115,7 @@ pub(crate) fn for_host(
         server_keys: of_server.server_keys.clone(),
         client_keys: if host.is_server { of_server.client_keys.clone() } else { BTreeSet::new() },
         agent: host.agent.clone(),
+        is_ephemeral: Some(host.is_ephemeral),
     }
 }
 

@@ -118,6 +118,11 @@ impl Keeper {
         Some(Control { prover, credential: secrets.credential.clone(), is_required: stored.requires_proofs })
     }
 
+    /// Returns whether the servers remove this host once it is gone. `None` until they have said it.
+    pub fn is_ephemeral(&self) -> Option<bool> {
+        self.stored().secrets.as_ref()?.is_ephemeral
+    }
+
     /// Returns whether the gossip keys come from the servers.
     pub fn are_keys_managed(&self) -> bool {
         self.stored().secrets.as_ref().is_some_and(|secrets| secrets.are_managed)

@@ -5,5 +5,6 @@ pub(crate) mod failed_hosts;
 pub(crate) mod forward;
 pub(crate) mod freshness;
 pub(crate) mod rights;
+pub mod start;
 pub(crate) mod transfers;
 pub(crate) mod zones;

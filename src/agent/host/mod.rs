@@ -3,5 +3,6 @@
 pub(crate) mod certificates;
 pub(crate) mod interfaces;
 pub(crate) mod listeners;
+pub(crate) mod presence;
 pub mod resolv_conf;
 pub(crate) mod standing;

@@ -119,6 +119,15 @@ impl Agent for Shared {
         })
     }
 
+    fn begin_shutdown(&self, cause: Cause) -> Pending<'_, bool> {
+        Box::pin(async move {
+            if self.is_permanent() {
+                self.withdraw(cause).await;
+            }
+            self.is_permanent()
+        })
+    }
+
     fn members(&self, wan: bool) -> Option<Vec<Member>> {
         match &self.wan {
             _ if !wan => Some(members::list(&self.membership.pool)),

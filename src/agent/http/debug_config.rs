@@ -34,6 +34,14 @@ impl Shared {
         grpc_urls.extend(self.addresses.grpc_sockets.iter().map(|path| format!("unix://{}", path.display())));
         let acls = self.cluster.acls().map(Acls::settings);
         let token_ttl = acls.map(|acls| duration_text(acls.token_ttl));
+        let ttls = self.settings.dns.load().service_ttl.clone();
+        let prefixes = ttls.prefixes.into_iter().map(|(prefix, ttl)| (prefix + "*", ttl));
+        let service_ttls: serde_json::Map<_, _> = ttls
+            .exact
+            .into_iter()
+            .chain(prefixes)
+            .map(|(name, ttl)| (name, duration_text(ttl).into()))
+            .collect();
         json!({
             "ACLEnableKeyListPolicy": acls.is_some_and(|acls| acls.key_list_policy),
             "ACLInitialManagementToken": HIDDEN,
@@ -58,6 +66,7 @@ impl Shared {
             "DNSAddrs": urls(&["tcp", "udp"], &self.addresses.dns),
             "DNSDomain": *self.settings.dns.load().domain,
             "DNSPort": port(&self.addresses.dns),
+            "DNSServiceTTL": service_ttls,
             "Datacenter": *identity.datacenter,
             "EnableDebug": false,
             "GRPCAddrs": grpc_urls,

@@ -238,6 +238,10 @@ impl Handler for AuditedHandler {
         result
     }
 
+    fn session_checks(self: Arc<Self>, node: Text, token: Secret) -> Pending<Option<Vec<Text>>> {
+        self.inner.clone().session_checks(node, token)
+    }
+
     fn command_version(&self) -> u32 {
         self.inner.command_version()
     }

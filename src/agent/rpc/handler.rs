@@ -41,6 +41,16 @@ impl rpc::Handler for RpcHandler {
         })
     }
 
+    fn session_checks(self: Arc<Self>, node: Text, token: Secret) -> Pending<Option<Vec<Text>>> {
+        Box::pin(async move {
+            let authorization =
+                self.cluster.token_resolver().authorize(&token, TokenScope::Catalog).await.ok()?;
+            let may_write = authorization
+                .is_none_or(|rights| rights.may(&Right::new(Resource::Node, Operation::Write, &*node)));
+            may_write.then(|| self.server.raft().catalog().session_checks(&node))
+        })
+    }
+
     fn command_version(&self) -> u32 {
         self.server.raft().command_version()
     }

@@ -20,6 +20,8 @@ pub struct Activation {
     pub dns: dns::InheritedSockets,
     pub http: Vec<TcpListener>,
     pub https: Vec<TcpListener>,
+    /// The sockets that an earlier process has left with systemd, or that this one leaves there. They have no use yet.
+    pub kept: dns::InheritedSockets,
     /// Reasons why some sockets are not used.
     pub unused: Vec<String>,
 }
@@ -47,6 +49,9 @@ enum Socket {
 }
 
 impl Activation {
+    /// The name under which systemd holds the kept sockets. `lictor.service` has it, too.
+    pub const KEPT: &str = "kept";
+
     /// Takes the sockets that the environment variables describe. Call this once, before the process has
     /// other threads.
     pub fn take(configured: &Configured) -> Activation {
@@ -60,6 +65,8 @@ impl Activation {
                 format!("inherited socket {at} ({name:?}) is not used: {fault}")
             };
             match socket(&mut inherited, at) {
+                Ok(Socket::Udp(socket, _)) if name == Activation::KEPT => activation.kept.udp.push(socket),
+                Ok(Socket::Tcp(socket, _)) if name == Activation::KEPT => activation.kept.tcp.push(socket),
                 Ok(socket) => match usage(&socket, name, configured) {
                     Ok(usage) => activation.add(socket, usage),
                     Err(fault) => activation.unused.push(unused(&fault)),
@@ -78,6 +85,7 @@ impl Activation {
             dns: dns::InheritedSockets { udp, tcp: copy(&self.dns.tcp)? },
             http: copy(&self.http)?,
             https: copy(&self.https)?,
+            kept: dns::InheritedSockets::default(),
             unused: self.unused.clone(),
         })
     }

@@ -3,4 +3,5 @@
 pub(crate) mod activation;
 pub(crate) mod bind;
 pub(crate) mod grpc_ports;
+mod kept;
 pub mod port_conflict;

@@ -73,6 +73,11 @@ pub trait Agent: Send + Sync + 'static {
     /// Leaves the gossip pool and starts to shut down this agent. Returns once both have happened.
     fn leave(&self) -> Pending<'_, ()>;
 
+    /// Takes the instances of a permanent host out of DNS before its shutdown. Returns `false` on any other host.
+    fn begin_shutdown(&self, _cause: Cause) -> Pending<'_, bool> {
+        Box::pin(async { false })
+    }
+
     /// Returns the known members of the LAN pool, or with `wan` those of the WAN pool. Returns `None` for the WAN pool
     /// on a client agent, which is not part of it.
     fn members(&self, wan: bool) -> Option<Vec<Member>>;

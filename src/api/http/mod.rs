@@ -54,7 +54,7 @@ pub use page::{PATH as PAGE_PATH, PageFiles};
 pub use request::Api;
 pub use response::proxy::{Key, PROXY, Shape, decode_proxy, stored_proxy};
 pub use settings::{Limits, Mode, Rates, Settings, UnixSocket, response_header};
-pub use transport::serve::{BindError, Server, UnixError};
+pub use transport::serve::{BindError, Server, UnixError, bind_all};
 pub use v1::{agent::definition::decode_service, decoders::DECODERS};
 #[cfg(any(test, debug_assertions))]
 pub use {filter::fuzz as filter_fuzz, v1::fuzz};

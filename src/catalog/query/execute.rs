@@ -179,7 +179,9 @@ impl ServiceQuery {
     /// Returns the health of an instance without the checks that the query ignores.
     pub fn health(&self, instance: &Instance) -> Health {
         let Some(ignored) = &self.ignore_checks else { return instance.health };
-        let counted = instance.all_checks().filter(|check| !ignored.contains(&check.id));
+        let counted = instance
+            .all_checks()
+            .filter(|check| !ignored.contains(&check.id) || *check.id == *crate::HOST_SHUTDOWN);
         counted.map(|check| check.status.health()).max().unwrap_or(Health::Passing)
     }
 }

@@ -12,7 +12,8 @@ use ring::digest::{Context, SHA256};
 use uuid::Uuid;
 
 use crate::{
-    Check, Health, Instance, NODE_MAINTENANCE, NodeEntry, SERF_HEALTH, SERVICE_MAINTENANCE, Status, fold,
+    Check, HOST_SHUTDOWN, Health, Instance, NODE_MAINTENANCE, NodeEntry, SERF_HEALTH, SERVICE_MAINTENANCE,
+    Status, fold,
 };
 
 /// ID of the check that has the reported health in the copy of an instance. No catalog contains it.
@@ -36,6 +37,8 @@ pub enum Standing {
     Healthy,
     Failing,
     OnFailedHost,
+    /// Its host has shut down. It is never returned, but counts as an instance that is missing.
+    ShutDown,
     /// The instance is in maintenance, or may be. It is never returned.
     Withdrawn,
 }
@@ -165,8 +168,8 @@ impl HealthReport {
 
 impl Instance {
     pub fn is_in_maintenance(&self) -> bool {
-        self.all_checks()
-            .any(|check| *check.id == *NODE_MAINTENANCE || check.id.starts_with(SERVICE_MAINTENANCE))
+        let mut ids = self.all_checks().map(|check| &*check.id).filter(|id| *id != HOST_SHUTDOWN);
+        ids.any(|id| id == NODE_MAINTENANCE || id.starts_with(SERVICE_MAINTENANCE))
     }
 
     /// Returns the standing of an instance. It may be a copy with what gossip says about it.
@@ -180,6 +183,8 @@ impl Instance {
         let is_marked = self.health == Health::Critical && critical().next().is_none();
         if lacks_cause || self.is_in_maintenance() {
             Standing::Withdrawn
+        } else if critical().any(|check| *check.id == *HOST_SHUTDOWN) {
+            Standing::ShutDown
         } else if is_marked || critical().any(|check| *check.id == *SERF_HEALTH) {
             Standing::OnFailedHost
         } else {

@@ -121,6 +121,13 @@ impl Catalog {
         let ids = self.sessions.by_node.range(from..).take_while(move |(other, _)| *other == node);
         ids.filter_map(|(_, id)| self.session(*id))
     }
+
+    /// Returns the IDs of the checks on which the sessions of a node depend.
+    pub fn session_checks(&self, node: &str) -> Vec<Text> {
+        let node = fold(node);
+        let ids = self.node_sessions(&node).flat_map(|session| session.all_checks().cloned());
+        std::collections::BTreeSet::from_iter(ids).into_iter().collect()
+    }
 }
 
 impl Sessions {

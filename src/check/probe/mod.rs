@@ -52,6 +52,22 @@ impl ProbeContext {
     }
 }
 
+impl Kind {
+    /// Returns the host and the TCP port to which the check connects.
+    pub fn tcp_target(&self) -> Option<(String, u16)> {
+        let address = match self {
+            Kind::Tcp { address, .. } | Kind::H2Ping { address, .. } => address,
+            Kind::Grpc { target, .. } => target.split('/').next()?,
+            Kind::Http { url, .. } => {
+                let url = target::parse_url(url).ok()?;
+                &format!("{}:{}", url.host_str()?, url.port_or_known_default()?)
+            }
+            _ => return None,
+        };
+        target::split(address, "tcp").ok().map(|(host, port)| (host.into(), port))
+    }
+}
+
 /// Runs a check once and returns soon after its timeout at the latest. Returns `None` for TTL and alias
 /// checks, which have no probe.
 ///

@@ -43,6 +43,10 @@ use lictor_io::{
 };
 
 pub fn run(mut flags: Flags) -> Outcome {
+    // If this start fails, the sockets must close, so that no lookup waits for them.
+    if notify::has_stored_sockets() {
+        notify::take_sockets_back();
+    }
     let loaded = block_on(Box::pin(load_files(&mut flags)));
     let (config, tls) = loaded.map_err(|error| Failure::new(error.to_string()))??;
     let (level, monitor) = log::start(&config.log).map_err(Failure::new)?;
@@ -153,16 +157,27 @@ async fn run_process(
     let mut process = Process { activation, level, monitor, signals };
     loop {
         if let Some(own) = data_dir.as_ref().filter(|_| is_invited) {
-            let Some(ready) = standby::wait(&mut flags, config, own.path(), &mut process.signals).await?
+            let Some(ready) =
+                standby::wait(&mut flags, config, own.path(), &mut process.signals, &mut process.activation)
+                    .await?
             else {
                 return end(0);
             };
             config = ready;
             tls = load_tls(&config)?;
         }
+        let keeps_sockets = is_invited && notify::has_service_manager();
+        if keeps_sockets {
+            process.activation.keep_open(&config.agent);
+        } else {
+            process.activation.close_kept();
+        }
         match run_agent(flags.clone(), &config, data_dir, tls.clone(), &mut process).await? {
             Ending::Exit(outcome) => return outcome,
             Ending::StartAgain => data_dir = open(&config)?,
+        }
+        if keeps_sockets {
+            notify::take_sockets_back();
         }
     }
 }
@@ -182,7 +197,8 @@ async fn run_agent(
     }
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     activation.unused.iter().for_each(|unused| tracing::warn!("{unused}"));
-    let activation = activation.try_clone().context("Error copying the inherited sockets")?;
+    let kept_sockets = activation.kept_descriptors();
+    let activation = activation.for_agent(&config.agent).context("Error copying the inherited sockets")?;
     let own_dir = config.data_dir.clone().unwrap_or_default();
     let mut address = AddressWatch::new(config, &own_dir);
     let mut config_files = config.auto_reload.then(|| ConfigFiles::new(flags.clone(), config.files.clone()));
@@ -191,8 +207,10 @@ async fn run_agent(
     let (new_warnings, warnings) = watch::channel(Vec::new());
     let config_reader = config_reader(flags, config.clone(), level.clone(), new_watches, new_warnings);
     let resources = Resources { data_dir, activation, tls, monitor: monitor.clone() };
-    let mut agent = match Agent::start(identity.into(), config.agent.clone(), resources, config_reader).await
-    {
+    let mut settings = config.agent.clone();
+    // Nothing tells an agent that has joined by itself when its host shuts down.
+    settings.is_permanent &= at_start::joined_directory(config).is_none();
+    let mut agent = match Agent::start(identity.into(), settings, resources, config_reader).await {
         Ok(agent) => agent,
         Err(error) => {
             tracing::error!(error, "Error starting agent");
@@ -225,6 +243,7 @@ async fn run_agent(
                 if let (true, false, Some(http)) = (config.agent.in_memory, config.log.json, agent.http_addrs().first()) {
                     report(first_steps(config, *http));
                 }
+                notify::store_sockets(&kept_sockets);
                 notify::ready();
             }
             () = next_tick(&mut watchdog), if is_ready => notify::alive(),
@@ -237,8 +256,14 @@ async fn run_agent(
             }
         }
     };
+    // The unit may have got its store for sockets since the start.
+    if event.is_some() {
+        notify::store_sockets(&kept_sockets);
+    }
     notify::stopping();
+    let stays = event == Some(LifecycleEvent::Terminate) && agent.is_permanent();
     let leaves = match event {
+        _ if stays => false,
         Some(LifecycleEvent::Interrupt) => !config.skip_leave_on_interrupt,
         Some(LifecycleEvent::Terminate) => config.leave_on_terminate,
         Some(LifecycleEvent::Leave) => true,
@@ -249,21 +274,28 @@ async fn run_agent(
     }
     tracing::info!(
         "{}",
-        if leaves { "Gracefully shutting down agent..." } else { "Graceful shutdown disabled. Exiting" }
+        if leaves || stays {
+            "Gracefully shutting down agent..."
+        } else {
+            "Graceful shutdown disabled. Exiting"
+        }
     );
     let stop = async {
+        if stays {
+            agent.announce_stop().await;
+        }
         let left = leaves && agent.leave().await;
         if left {
             tracing::info!("Graceful exit completed");
         }
         agent.stop().await;
-        left
+        left || stays && !config.server
     };
-    let has_left = tokio::select! {
-        left = stop => left,
+    let is_success = tokio::select! {
+        is_success = stop => is_success,
         _ = signals.next() => false,
     };
-    Ok(Ending::Exit(end(if has_left { 0 } else { 1 })))
+    Ok(Ending::Exit(end(if is_success { 0 } else { 1 })))
 }
 
 /// Reloads the configuration, and reports this to systemd if the agent is ready.

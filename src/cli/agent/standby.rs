@@ -11,6 +11,7 @@ use crate::{
     init::{layout::STANDBY_FILE, servers::Servers},
 };
 use lictor_admission::standing::{COPY_FILE, RefusedCopy};
+use lictor_agent::Activation;
 use lictor_cluster::REPORT_INTERVAL;
 use lictor_config::{Config, Flags, file_states, load};
 use lictor_io::{
@@ -19,6 +20,8 @@ use lictor_io::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Longest time for which an agent without an address delays the units that need it. They start without it after that.
+const BOOT_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// Waits until the agent may start, and puts the address that it has chosen into the flags. Returns the configuration
 /// to start with, or `None` if a signal ends the process.
@@ -27,15 +30,18 @@ pub async fn wait(
     mut config: Config,
     data_dir: &Path,
     signals: &mut Signals,
+    sockets: &mut Activation,
 ) -> Result<Option<Config>, Failure> {
     let mut address = AddressWatch::new(&config, data_dir);
     let mut shown = String::new();
     let mut next_report = Instant::now();
+    let mut delays_boot_until = Some(Instant::now() + BOOT_DELAY_MAX);
     let ready = loop {
         let reason = match (address.find(), RefusedCopy::read(data_dir).map_err(Failure::new)?) {
             (Ok(chosen), None) => break Some(chosen),
             (Err(reason), _) => format!("the agent waits for an address: {reason}"),
             (Ok(chosen), Some(copy)) => {
+                delays_boot_until = delays_boot_until.map(|_| Instant::now());
                 let own = chosen.unwrap_or(config.advertise);
                 if Instant::now() >= next_report {
                     let servers =
@@ -50,8 +56,12 @@ pub async fn wait(
             tracing::warn!("{reason}");
             // The log has the reason, too.
             let _is_shown = atomic_file::write(&data_dir.join(STANDBY_FILE), reason.as_bytes());
-            notify::waiting(&reason);
+            notify::status(&reason);
             shown = reason;
+        }
+        sockets.close_kept();
+        if delays_boot_until.take_if(|until| *until <= Instant::now()).is_some() {
+            notify::ready();
         }
 
         notify::alive();
@@ -72,7 +82,7 @@ pub async fn wait(
     let _is_gone = atomic_file::remove(&data_dir.join(STANDBY_FILE));
     let Some(chosen) = ready else { return Ok(None) };
     if !shown.is_empty() {
-        notify::waiting("");
+        notify::status("");
     }
     flags.own_address = chosen;
     load(flags).map(Some).map_err(|errors| Failure::new(format!("==> {errors}")))

@@ -17,22 +17,22 @@ use lictor_cluster::{EXTERNAL_META, NEVER_CHECKED};
 /// The flags for the check of an instance.
 #[derive(Args, Default, PartialEq)]
 pub struct CheckFlags {
-    /// with -external: URL that the servers check
+    /// check: URL to request
     #[arg(long, value_name = "URL")]
     http: Option<String>,
-    /// with -external: address to which the servers connect
+    /// check: address to connect to
     #[arg(long, value_name = "HOST:PORT")]
     tcp: Option<String>,
-    /// with -external: address to which the servers send a datagram
+    /// check: address to send a datagram to
     #[arg(long, value_name = "HOST:PORT")]
     udp: Option<String>,
-    /// with -external: address at which the servers call the health service of gRPC
+    /// check: address of gRPC's health service
     #[arg(long, value_name = "HOST:PORT")]
     grpc: Option<String>,
-    /// with -external: time between two runs of the check (default: 10s)
+    /// time between two runs of the check (default: 10s)
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     interval: Option<Duration>,
-    /// with -external: time limit of each run (default: 5s)
+    /// time limit of each run (default: 5s)
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     timeout: Option<Duration>,
 }
@@ -108,7 +108,7 @@ pub async fn deregister(
 
 impl CheckFlags {
     /// Returns the `Definition` of the check. `None` if the flags name no target.
-    fn definition(&self) -> Result<Option<Value>, Failure> {
+    pub(super) fn definition(&self) -> Result<Option<Value>, Failure> {
         let targets = [("HTTP", &self.http), ("TCP", &self.tcp), ("UDP", &self.udp), ("GRPC", &self.grpc)];
         let given =
             Vec::from_iter(targets.into_iter().filter_map(|(key, target)| Some((key, target.as_deref()?))));

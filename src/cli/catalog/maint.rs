@@ -1,16 +1,22 @@
 //! `lictor maint`: enables, disables and lists maintenance mode. DNS responses leave out nodes and services
 //! in maintenance.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use clap::Args;
 use serde::Deserialize;
+use serde_json::Value;
+use tokio::time::sleep;
 
 use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
+    flags::{duration_text, parse_duration},
     output::{print, print_error, value_text},
 };
+use lictor_catalog::{HOST_SHUTDOWN, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
+use lictor_cluster::local::SPREAD_TIME;
+use lictor_dns::ServiceTtl;
 use lictor_io::telemetry::escape_controls;
 
 #[derive(Args)]
@@ -27,6 +33,15 @@ pub struct Maint {
     /// ID of the service (default: the node)
     #[arg(long, value_name = "ID")]
     service: Option<String>,
+    /// return only when DNS shows the change; with -disable, that needs checks that are not critical
+    #[arg(long)]
+    wait: bool,
+    /// with -wait: fail if the servers do not have the change after this time (default: 1m)
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "wait")]
+    timeout: Option<Duration>,
+    /// take this host out of DNS until its agent starts again; systemd runs this at a shutdown
+    #[arg(long, conflicts_with_all = ["enable", "disable", "reason", "service"])]
+    shutdown: bool,
 }
 
 #[derive(Deserialize)]
@@ -35,10 +50,25 @@ struct Check {
     id: String,
     #[serde(rename = "Notes")]
     notes: String,
+    #[serde(rename = "Status")]
+    status: String,
+    #[serde(rename = "ServiceID")]
+    instance: String,
+    #[serde(rename = "ServiceName")]
+    service: String,
 }
 
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_PAUSE: Duration = Duration::from_millis(100);
+
 pub async fn maint(client: Client, arguments: Maint) -> Outcome {
-    let Maint { enable, disable, reason, service } = arguments;
+    let Maint { enable, disable, reason, service, wait, timeout, shutdown } = arguments;
+    if shutdown {
+        return begin_shutdown(&client).await;
+    }
+    if wait && !enable && !disable {
+        return Err(Failure::new("-wait requires either -enable or -disable"));
+    }
     let (reason, service) = (reason.unwrap_or_default(), service.unwrap_or_default());
     if enable && disable {
         return Err(Failure::new("Only one of -enable or -disable may be provided"));
@@ -64,8 +94,80 @@ pub async fn maint(client: Client, arguments: Maint) -> Outcome {
     }
     let response = client.ok(request).await.context(&format!("Error {doing} {what} maintenance"))?;
     response.warning.iter().for_each(|warning| print_error(format_args!("Warning: {warning}")));
+    if wait {
+        wait_for_dns(&client, &agent, &service, enable, timeout.unwrap_or(TIMEOUT)).await?;
+    }
     let what = if service.is_empty() { "Node" } else { "Service" };
     print(format_args!("{what} maintenance is now {done}{of}"))
+}
+
+async fn begin_shutdown(client: &Client) -> Outcome {
+    match client.read(Request::put("/v1/agent/shutdown")).await.context("Error announcing the shutdown")? {
+        true => print("The instances of this host are out of DNS until its agent starts again"),
+        false => print(
+            "Nothing has changed: this host is ephemeral, has leave_on_terminate, or is not from `lictor init`",
+        ),
+    }
+}
+
+/// Waits until the servers have the change, and then until other agents and caches have it. `instance` is empty for the node.
+async fn wait_for_dns(
+    client: &Client,
+    agent: &Value,
+    instance: &str,
+    is_enabled: bool,
+    limit: Duration,
+) -> Outcome {
+    let path = format!("/v1/health/node/{}", value_text(&agent["Config"]["NodeName"]));
+    let mut obstacle = "no server has responded".to_string();
+    let poll = async {
+        loop {
+            match client.read::<Vec<Check>>(Request::get(path.clone()).with("consistent", "")).await {
+                Ok(checks) => match find_obstacle(&checks, instance, is_enabled) {
+                    Some(found) => obstacle = found,
+                    None => return checks,
+                },
+                Err(error) => obstacle = error.to_string(),
+            }
+            sleep(POLL_PAUSE).await;
+        }
+    };
+    let Ok(checks) = tokio::time::timeout(limit, poll).await else {
+        let limit = duration_text(limit);
+        return Err(Failure::new(format!(
+            "This agent has the change, but DNS does not show it after {limit}: {obstacle}"
+        )));
+    };
+
+    let configured = agent["DebugConfig"]["DNSServiceTTL"].as_object().into_iter().flatten();
+    let ttls = configured.filter_map(|(name, ttl)| Some((name.clone(), parse_duration(ttl.as_str()?).ok()?)));
+    let ttl = match checks
+        .iter()
+        .find(|check| !instance.is_empty() && check.instance.eq_ignore_ascii_case(instance))
+    {
+        Some(check) => ServiceTtl::from_iter(ttls).for_service(&check.service.to_lowercase()),
+        None => ttls.map(|(_, ttl)| ttl).max().unwrap_or_default(),
+    };
+    // A cached answer does harm only if it has an instance that stops.
+    sleep(SPREAD_TIME + if is_enabled { ttl } else { Duration::ZERO }).await;
+    Ok(())
+}
+
+/// Returns why DNS does not show the change yet, from the checks that the servers have for the node.
+fn find_obstacle(checks: &[Check], instance: &str, is_enabled: bool) -> Option<String> {
+    if checks.is_empty() {
+        return Some("the servers do not have this node, or the token may not read it".into());
+    }
+    let mut applying = checks
+        .iter()
+        .filter(|check| check.instance.is_empty() || check.instance.eq_ignore_ascii_case(instance));
+    if is_enabled {
+        let is_out =
+            applying.any(|check| check.id == NODE_MAINTENANCE || check.id.starts_with(SERVICE_MAINTENANCE));
+        return (!is_out).then(|| "the servers do not have it".into());
+    }
+    let critical = applying.find(|check| check.status == "critical")?;
+    Some(format!("the check {:?} is critical", critical.id))
 }
 
 async fn list(client: &Client, node: &str) -> Outcome {
@@ -73,9 +175,9 @@ async fn list(client: &Client, node: &str) -> Outcome {
         client.read(Request::get("/v1/agent/checks")).await.context("Error getting checks")?;
     for check in checks.values() {
         let reason = escape_controls(&check.notes);
-        if check.id == "_node_maintenance" {
+        if check.id == NODE_MAINTENANCE || check.id == HOST_SHUTDOWN {
             print(format_args!("Node:\n  Name:   {node}\n  Reason: {reason}\n"))?;
-        } else if let Some(id) = check.id.strip_prefix("_service_maintenance:") {
+        } else if let Some(id) = check.id.strip_prefix(SERVICE_MAINTENANCE) {
             print(format_args!("Service:\n  ID:     {}\n  Reason: {reason}\n", escape_controls(id)))?;
         }
     }

@@ -84,8 +84,12 @@ pub async fn register(client: Client, mut arguments: Register) -> Outcome {
         }
         return external::register(&client, node, from_flags(arguments)?, check).await;
     }
-    if node.is_some() || check != CheckFlags::default() {
-        return Err(Failure::new("-node and the flags of a check require -external."));
+    if node.is_some() {
+        return Err(Failure::new("-node requires -external."));
+    }
+    let check = check.definition()?;
+    if check.is_some() && name.is_empty() {
+        return Err(Failure::new("The flags of a check require -name; a file has its own checks."));
     }
     let use_flags = !name.is_empty() || arguments.id.as_ref().is_some_and(is_set);
     if use_flags && !arguments.paths.is_empty() {
@@ -95,7 +99,11 @@ pub async fn register(client: Client, mut arguments: Register) -> Outcome {
         return Err(Failure::new("Service registration requires at least one argument or flags."));
     }
     let services: Vec<(String, Value)> = if use_flags {
-        vec![(name, from_flags(arguments)?)]
+        let mut service = from_flags(arguments)?;
+        if let Some(check) = check {
+            service["Check"] = check;
+        }
+        vec![(name, service)]
     } else {
         let services = read(arguments.paths)?.into_iter();
         services.map(|service| (service.service.name.to_string(), to_api_service(&service))).collect()

@@ -65,7 +65,7 @@ enum Departure {
 
 /// The names of everything that an agent stores in its data directory, without their extensions. The format comes last,
 /// because a directory without it must have no other data.
-const AGENT_FILES: [&str; 28] = [
+const AGENT_FILES: [&str; 29] = [
     "acl-tokens",
     "address",
     "agent",
@@ -85,6 +85,7 @@ const AGENT_FILES: [&str; 28] = [
     "node-id",
     "quarantine",
     "raft",
+    "recent-checks",
     "refused-copy",
     "removed-servers",
     "replica",

@@ -1,4 +1,4 @@
-//! Runs the agent of this host with systemd, and writes its unit and that for sidecars if the host has none.
+//! Runs the agent of this host with systemd, and writes its units if the host has none.
 
 use std::{
     fs,
@@ -22,9 +22,21 @@ const ADDITION_PATH: &str = "/etc/systemd/system/lictor.service.d/init.conf";
 const HEADING: &str =
     "# Written by `lictor init`, which also replaces it. Make changes with `systemctl edit lictor`.\n";
 const EXAMPLE: &str = include_str!("lictor.service");
-const SIDECAR_NAME: &str = "lictor-sidecar@.service";
-const SIDECAR_PATH: &str = "/etc/systemd/system/lictor-sidecar@.service";
-const SIDECAR_EXAMPLE: &str = include_str!("lictor-sidecar@.service");
+const UNITS_PATH: &str = "/etc/systemd/system";
+/// The names and the texts of the units beside that of the agent.
+const FURTHER_UNITS: [(&str, &str); 3] = [
+    ("lictor-sidecar@.service", include_str!("lictor-sidecar@.service")),
+    ("lictor-shutdown.service", include_str!("lictor-shutdown.service")),
+    ("lictor-wait-online.service", include_str!("lictor-wait-online.service")),
+];
+/// The settings that an operator's unit needs, each with its section, and the start of its line in the example.
+const NEEDED: [(&str, &str); 5] = [
+    ("Unit", "StartLimitIntervalSec=0"),
+    ("Unit", "Wants=lictor-"),
+    ("Service", "FileDescriptorStoreMax="),
+    ("Service", "NotifyAccess="),
+    ("Service", "ExecStopPost=-/bin/sh -c 'case"),
+];
 /// The directory with a link for each unit that starts at a boot.
 const WANTED_PATH: &str = "/etc/systemd/system/multi-user.target.wants";
 /// The program of the example. One that the unit could not run is copied there.
@@ -54,9 +66,12 @@ pub async fn create_user() -> Result<(), String> {
 /// Writes the unit, unless the package has one. A unit of an operator stays, and gets the settings that it lacks.
 pub async fn write() -> Result<(), String> {
     systemctl(&["daemon-reload"]).await?;
-    if is_own(SIDECAR_PATH) || systemctl(&["cat", SIDECAR_NAME]).await.is_err() {
-        let text = SIDECAR_EXAMPLE.split_once('\n').unwrap_or_default().1;
-        write_file(SIDECAR_PATH, &text.replace(PROGRAM, &program()?))?;
+    for (name, example) in FURTHER_UNITS {
+        let path = format!("{UNITS_PATH}/{name}");
+        if is_own(&path) || systemctl(&["cat", name]).await.is_err() {
+            let text = example.split_once('\n').unwrap_or_default().1;
+            write_file(&path, &text.replace(PROGRAM, &program()?))?;
+        }
     }
     // This fails if there is no unit.
     let current = systemctl(&["cat", NAME]).await.unwrap_or_default();
@@ -71,9 +86,16 @@ pub async fn write() -> Result<(), String> {
             &text.replace("DynamicUser=yes", "User=lictor").replace(PROGRAM, &program()?),
         );
     }
-    let mut addition = String::new();
-    if !current.contains("StartLimitIntervalSec=0") {
-        addition += "[Unit]\nStartLimitIntervalSec=0\n";
+    if current.lines().any(|line| line.starts_with("After=") && line.contains("network-online.target")) {
+        report(format!(
+            "Your {NAME} starts after network-online.target, so a unit that looks up a service at boot needs After=nss-lookup.target."
+        ));
+    }
+    let earlier = fs::read_to_string(ADDITION_PATH).unwrap_or_default();
+    let mut addition = earlier.strip_prefix(HEADING).unwrap_or_default().to_string();
+    for (section, start) in NEEDED.into_iter().filter(|(_, start)| !current.contains(start)) {
+        let lines = EXAMPLE.lines().filter(|line| line.starts_with(start));
+        addition.extend(lines.map(|line| format!("[{section}]\n{line}\n")));
     }
     let start = current.lines().rev().find_map(|line| line.strip_prefix("ExecStart="));
     if let Some(program) = start.and_then(|line| line.strip_suffix(" agent -config-dir=/etc/lictor.d"))
@@ -81,7 +103,7 @@ pub async fn write() -> Result<(), String> {
     {
         addition += &format!("[Service]\nExecReload={program} validate -quiet -for-unit /etc/lictor.d\n");
     }
-    if addition.is_empty() || is_own(ADDITION_PATH) { Ok(()) } else { write_file(ADDITION_PATH, &addition) }
+    if addition.is_empty() { Ok(()) } else { write_file(ADDITION_PATH, &addition) }
 }
 
 /// Starts the unit now and at each boot. The error has the last lines of the agent.
@@ -112,7 +134,7 @@ pub async fn stop() -> Result<(), String> {
     for name in names.filter(|name| name.starts_with("lictor-sidecar@")).collect::<Vec<_>>() {
         systemctl(&["disable", &name]).await?;
     }
-    systemctl(&["stop", "lictor-sidecar@*"]).await?;
+    systemctl(&["stop", "lictor-sidecar@*", "lictor-shutdown.*", "lictor-wait-online.*"]).await?;
     // The socket would start it again. Most hosts do not have that unit.
     let _is_stopped = systemctl(&["disable", "--now", "lictor.socket"]).await;
     if systemctl(&["cat", NAME]).await.is_err() {
@@ -123,7 +145,8 @@ pub async fn stop() -> Result<(), String> {
 
 /// Removes the files that [`write`] has created.
 pub async fn remove() -> Result<(), String> {
-    for path in [PATH, ADDITION_PATH, SIDECAR_PATH].into_iter().filter(|path| is_own(path)) {
+    let further = FURTHER_UNITS.map(|(name, _)| format!("{UNITS_PATH}/{name}"));
+    for path in further.iter().map(String::as_str).chain([PATH, ADDITION_PATH]).filter(|path| is_own(path)) {
         atomic_file::remove(Path::new(path))?;
     }
     // The directory stays if it has other files.

@@ -99,6 +99,11 @@ impl ClientAgent {
         self.nodes.catalog().node(self.nodes.own_node()).cloned()
     }
 
+    /// Returns whether a server has responded since the start.
+    pub fn has_reached_a_server(&self) -> bool {
+        self.nodes.has_reached_a_server()
+    }
+
     /// Reads the node of this agent from a server.
     pub async fn refresh_own_node(&self) -> Result<(), CallError> {
         self.nodes.refresh(&self.node_name).await.map(drop)

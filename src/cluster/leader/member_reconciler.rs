@@ -14,7 +14,8 @@ use super::{
     mass_failure::{Census, MassFailure, MassFailureDetector, StatusChanges},
     member::Member,
     reconcile::{
-        FailureConfidence, is_healthy, is_server, reap, reconcile, reconcile_own, serf_health, unknown,
+        FailureConfidence, awaits_boot, is_expected, is_healthy, is_server, reap, reconcile, reconcile_own,
+        serf_health, unknown,
     },
 };
 use lictor_catalog::{Catalog, Command, HealthReport, Key, NodeEntry, fold};
@@ -151,7 +152,7 @@ impl MemberReconciler {
                 }
             }
         }
-        let is_back = |key: &&Key| catalog.node(key).is_some();
+        let is_back = |key: &&Key| catalog.node(key).is_some_and(|entry| !awaits_boot(catalog, entry));
         let back: BTreeSet<Key> = self.left.iter().filter(is_back).cloned().collect();
         self.returned.retain(|key, _| back.contains(key));
         for key in back {
@@ -366,13 +367,14 @@ impl MemberReconciler {
         let entry = catalog.node(key)?;
         let unknown_for = self.unknown_nodes.get(key).map(|since| now.saturating_duration_since(*since));
         match unknown_for {
+            None if awaits_boot(catalog, entry) => unknown(entry, confidence),
             // Gossip has removed the member.
             None => reap(entry),
             // A restore has brought its node back.
             Some(_) if is_removed_host(catalog, &self.own.datacenter, key) => reap(entry),
             Some(_) if !self.failed.contains(key) => None,
-            // A restart must not make the datacenter forget that it lacks a server.
-            Some(_) if is_lost(entry) => unknown(entry, confidence),
+            // A restart must not make the datacenter forget that it lacks a server or an invited host.
+            Some(_) if is_lost(entry) || is_expected(catalog, entry) => unknown(entry, confidence),
             Some(time) if time >= UNKNOWN_REMOVED_AFTER && confidence == FailureConfidence::Confirmed => {
                 reap(entry)
             }

@@ -2,7 +2,7 @@
 //! if they match.
 
 use super::member::Member;
-use crate::agent_node::{IMPORTED_META, VERSION_META};
+use crate::agent_node::{IMPORTED_META, VERSION_META, is_shut_down};
 use lictor_catalog::{
     Catalog, Check, Command, Map, Node, NodeEntry, RESTORED_SERF_HEALTH, Register, SERF_HEALTH, Service,
     Status, Target, Text, fold,
@@ -45,8 +45,20 @@ pub fn reconcile(catalog: &Catalog, member: &Member, confidence: FailureConfiden
         // The node belongs to another installation of the host, whose agent is not alive either.
         _ if has_other_id(entry?) => unknown(entry?, confidence),
         gossip::Status::Failed => failed(entry?, confidence),
+        gossip::Status::Left if awaits_boot(catalog, entry?) => failed(entry?, FailureConfidence::Confirmed),
         gossip::Status::Left => Some(remove_node(entry?)),
     }
+}
+
+/// Returns whether a node is that of an invited host which stays until an operator removes it.
+pub fn is_expected(catalog: &Catalog, entry: &NodeEntry) -> bool {
+    let mut tokens = catalog.host_tokens(&entry.node().datacenter, &entry.node().name);
+    tokens.any(|token| token.host.as_ref().is_some_and(|host| !host.is_ephemeral))
+}
+
+/// Returns whether a node stays although its agent leaves gossip, as a client agent does when its host shuts down.
+pub fn awaits_boot(catalog: &Catalog, entry: &NodeEntry) -> bool {
+    is_shut_down(entry) && !is_server(entry) && is_expected(catalog, entry)
 }
 
 /// Returns whether a node was restored or imported from Consul, and no agent has taken it over since.

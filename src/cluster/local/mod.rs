@@ -10,15 +10,18 @@
 //! - `refusals`, `blocked`, `write_token`: writes that lack a right, what follows from them, and the tokens of all writes
 //! - `causes`: the requests of clients whose changes are not written yet
 //! - `state`: the registry with the checks that run
-//! - `persistence`: files in the data directory
+//! - `persistence`, `recent`: files in the data directory
+//! - `listeners`: the ports of this host's programs
 //! - `anti_entropy`, `sync_loop`: comparison with the catalog, and the task that writes the differences
 //! - `schedule`, `own_writes`: when everything is compared; confirmed writes that a server has not applied yet
 
 mod anti_entropy;
 mod blocked;
 mod causes;
+mod listeners;
 mod own_writes;
 mod persistence;
+mod recent;
 mod refusals;
 mod registrations;
 mod registry;
@@ -28,10 +31,12 @@ mod sync_loop;
 mod write_token;
 
 pub use causes::Cause;
+pub use listeners::watch_listeners;
 #[cfg(any(test, debug_assertions))]
 pub use persistence::fuzz;
 pub use persistence::{TtlState, import, node_id};
-pub use registrations::{Registrations, StorageThread};
+pub use recent::read as read_past;
+pub use registrations::{Registrations, SPREAD_TIME, StorageThread};
 pub use registry::{
     Local, Source, Unknown, add_tagged_addresses,
     change::{Change, Owner},

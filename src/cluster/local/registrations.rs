@@ -10,11 +10,13 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use futures_util::future::BoxFuture;
 use tokio::{sync::watch, task::JoinHandle};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     causes::Cause,
@@ -57,6 +59,9 @@ pub struct Registrations {
 /// The files of the registrations, before the thread that owns them is started.
 pub struct StorageThread(Store, Queue);
 
+/// Time for which a deployment waits after a write, so that all agents have it and clients have used their last answer.
+pub const SPREAD_TIME: Duration = Duration::from_secs(1);
+
 impl Registrations {
     /// Reads the saved registrations in `data_dir` and adds them to those from configuration files. Checks run after
     /// [`Registrations::start`].
@@ -90,10 +95,24 @@ impl Registrations {
 
     /// Starts all checks, and the thread that owns the files.
     pub fn start(&self, storage: Option<StorageThread>) -> Option<JoinHandle<()>> {
-        self.state.start_checks();
+        self.state.start_checks(storage.as_ref().map_or(&BTreeMap::new(), |storage| &storage.0.resumed));
         storage.map(|StorageThread(store, queue)| {
             store.start(queue, self.state.clone(), self.cluster.supervisor())
         })
+    }
+
+    /// Saves the status of the checks for the next start, until `stop`.
+    pub fn remember_checks(&self, data_dir: &Path, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(super::recent::save(self.state.clone(), data_dir.into(), stop))
+    }
+
+    /// Takes all instances out of DNS until the agent starts again.
+    pub fn begin_shutdown(&self, cause: Cause) {
+        self.state.begin_shutdown(cause);
+    }
+
+    pub fn is_shutting_down(&self) -> bool {
+        self.state.lock().local.is_shutting_down()
     }
 
     /// Stops all checks, and waits until all changes so far are saved.

@@ -6,6 +6,7 @@ pub mod change;
 pub mod containers;
 mod health;
 pub mod persisted;
+pub mod recent;
 pub mod sidecars;
 mod tags;
 #[cfg(test)]
@@ -36,6 +37,8 @@ pub enum Source {
     FileService,
     Api,
     Container,
+    /// The check that the agent adds when its host shuts down.
+    Shutdown,
 }
 
 /// Services and checks of this agent, by lower-case ID. Cloning is cheap, so that a change can be tried on a
@@ -62,6 +65,10 @@ pub struct Local {
     awaited: containers::Awaited,
     /// Services that stay in the catalog only because the list of containers is awaited.
     kept: BTreeSet<Key>,
+    /// `None` unless this is a permanent host.
+    past: Option<Arc<recent::Past>>,
+    /// Whether the checks have been compared with the catalog since the start.
+    has_seen_catalog: bool,
 }
 
 /// IDs of services and checks, in lower case. Some may have been removed.
@@ -124,6 +131,8 @@ struct LocalCheck {
     critical_since: Option<Instant>,
     /// Whether a result has arrived since the check was registered.
     has_result: bool,
+    /// Whether its result is from before a restart, so that only the catalog has the output.
+    lacks_output: bool,
 }
 
 /// Error returned when a change names an unknown service or check. The texts are Consul's.
@@ -254,7 +263,7 @@ impl Local {
             }
         }
         self.remove_checks(|id, own| {
-            matches!(own.source, Source::Api | Source::Container) || defined.contains(id)
+            matches!(own.source, Source::Api | Source::Container | Source::Shutdown) || defined.contains(id)
         });
         for service in services {
             self.register_service(service, Source::File, false);
@@ -294,7 +303,7 @@ impl Local {
         own.critical_since = (status == Status::Critical).then(|| own.critical_since.unwrap_or(now));
         // Until now, the catalog may have kept the status of a container's probe from before a restart.
         let is_first = !std::mem::replace(&mut own.has_result, true) && own.source == Source::Container;
-        let status_changed = own.record.status != status || is_first;
+        let status_changed = std::mem::take(&mut own.lacks_output) || own.record.status != status || is_first;
         if !status_changed && &*own.record.output == output {
             return Ok(false);
         }
@@ -424,7 +433,7 @@ impl Local {
 
     /// Returns whether a change of only the output still waits. `id` is in lower case.
     pub(super) fn output_waits(&self, id: &str) -> bool {
-        self.checks.get(id).is_some_and(|own| own.output_due.is_some())
+        self.checks.get(id).is_some_and(|own| own.output_due.is_some() || own.lacks_output)
     }
 
     /// Returns whether something changed that may differ from the catalog.
@@ -500,6 +509,7 @@ impl Local {
             output_due,
             critical_since,
             has_result,
+            lacks_output: false,
         };
         self.unsaved.insert_check(&id, &own.record);
         let service = own.service_key();

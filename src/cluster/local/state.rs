@@ -2,6 +2,7 @@
 //! that update the catalog.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
@@ -18,7 +19,7 @@ use super::{
 };
 use crate::now;
 use lictor_catalog::{Key, Status, fold};
-use lictor_check::{CheckUpdate, Definition, Runner, cut_output};
+use lictor_check::{CheckUpdate, Definition, Resumption, Runner, cut_output};
 use lictor_io::mutex::lock;
 
 /// Settings of this agent's registrations, except the definitions in files.
@@ -115,14 +116,27 @@ impl LocalState {
     }
 
     /// Starts the checks of the registrations from files and from the data directory.
-    pub fn start_checks(&self) {
+    pub fn start_checks(&self, resumed: &BTreeMap<Key, Resumption>) {
         let mut state = self.lock();
         state.record_registrations(&Local::default(), Cause::default());
+        self.run_checks(&mut state, resumed);
+    }
+
+    /// Takes all instances out of DNS until the agent starts again.
+    pub fn begin_shutdown(&self, cause: Cause) {
+        let mut state = self.lock();
+        let previous = state.local.clone();
+        state.local.begin_shutdown();
+        state.record_registrations(&previous, cause);
         self.restart_checks(&mut state);
     }
 
     /// Starts, restarts or stops changed checks, and triggers an update of the catalog.
     fn restart_checks(&self, state: &mut State) {
+        self.run_checks(state, &BTreeMap::new());
+    }
+
+    fn run_checks(&self, state: &mut State, resumed: &BTreeMap<Key, Resumption>) {
         let State { local, runner, causes } = state;
         for id in local.take_rerun() {
             let Some(definition) = local.definition(&id) else {
@@ -130,7 +144,10 @@ impl LocalState {
                 continue;
             };
             if local.is_from_file(&id) || self.may_run(definition).is_ok() {
-                runner.put(definition);
+                match resumed.get(&id).zip(local.check(&id)) {
+                    Some((resumption, check)) => runner.resume(definition, resumption.clone(), &check.output),
+                    None => runner.put(definition),
+                }
             } else {
                 // Scripts were allowed when this check was registered. It is critical until they are allowed again.
                 runner.remove(&id);
@@ -204,6 +221,8 @@ impl LocalState {
     ) -> Result<(), Unknown> {
         let (status_text, former) = (status.to_string(), local.failure(id));
         let is_new_status = local.check(&fold(id)).is_some_and(|check| check.status != status);
+        // A first result must be saved for a restart, even if the catalog has it.
+        let is_first = !local.has_result(id);
         let is_changed = local.update_check(id, status, output, now(), self.output_delay())?;
         let (failure, check) = (local.failure(id), local.check(&fold(id)));
         if is_new_status {
@@ -217,7 +236,7 @@ impl LocalState {
         } else if is_changed {
             tracing::debug!(check = id, status = status_text, "Check status updated");
         }
-        if is_changed {
+        if is_changed || is_first {
             self.changes.send_modify(|count| *count += 1);
         }
         Ok(())

@@ -9,16 +9,47 @@ use std::{
 
 use tokio::{sync::watch, time::sleep};
 
-use super::Server;
-use crate::agent_node::{is_claimed_by, is_of_agent};
+use super::{Server, reports::shorten};
+use crate::{
+    agent_node::{is_claimed_by, is_of_agent},
+    now,
+};
 use lictor_catalog::{Catalog, Key, Subscribe, Table, Topic, Watcher, fold_key};
 use lictor_gossip::{Member, Members, Status};
-use lictor_io::{problems::Code, supervisor::Cause};
+use lictor_io::{clock::next_round, mutex::lock, problems::Code, supervisor::Cause};
+use lictor_rpc::Problem;
 
 /// Least time between two comparisons, each of which reads all members.
 const PAUSE: Duration = Duration::from_millis(100);
+/// Interval at which the absent hosts are looked for.
+const ABSENCE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Server {
+    /// Follows the invited hosts that are absent. Never returns.
+    pub(super) async fn follow_absences(self: Arc<Self>) {
+        loop {
+            next_round(ABSENCE_INTERVAL).await;
+            let members = self.members.borrow().clone();
+            let mut absences = lock(&self.absences);
+            absences.follow(&self.raft.catalog(), &self.identity.datacenter, &members, now());
+            // Without a leader, no host reaches one.
+            if self.raft.leader().is_none() {
+                absences.forget_cut_off();
+            }
+        }
+    }
+
+    /// Returns a problem or a note for the first hosts that have been absent for too long.
+    pub(crate) fn absent_hosts(&self) -> Vec<Problem> {
+        let members = self.members.borrow().clone();
+        shorten(&lock(&self.absences).problems(
+            &self.raft.catalog(),
+            &self.identity.datacenter,
+            &members,
+            now(),
+        ))
+    }
+
     /// Publishes the members that count. Never returns.
     pub(super) async fn follow_invited_members(self: Arc<Self>, counted: watch::Sender<Members>) {
         let (mut members, mut leadership) = (self.members.clone(), self.raft.leadership());

@@ -6,9 +6,10 @@
 //! - `departure`, `operator`: changes of the leader and of the Raft configuration
 //! - `read_replica`: the warning of a read replica that votes
 //! - `sign`, `signing`, `sign_limit`: the certificate authority of the service mesh
-//! - `status`, `health`, `reports`, `metrics`: what operators see
+//! - `status`, `health`, `reports`, `absences`, `metrics`: what operators see
 //! - `survey`, `survey_task`: comparison with the other servers, for clocks and for the streams of proxies
 
+mod absences;
 mod bootstrap;
 mod bootstrap_task;
 mod coordinates;
@@ -110,6 +111,7 @@ pub struct Server {
     left_out: watch::Sender<BTreeSet<Key>>,
     /// The servers whose clock differs, with the seconds that it is ahead. Empty unless this server leads.
     wrong_clocks: Mutex<Vec<(Text, i64)>>,
+    absences: Mutex<absences::Absences>,
     last_contacts: Mutex<last_contacts::LastContacts>,
     pub(super) write_durations: WriteDurations,
     row_counter: RowCounter,
@@ -183,6 +185,7 @@ impl Server {
             supervisor: setup.supervisor.clone(),
             left_out: watch::Sender::default(),
             wrong_clocks: Mutex::default(),
+            absences: Mutex::default(),
             last_contacts: Mutex::default(),
             write_durations: WriteDurations::default(),
             row_counter: RowCounter::default(),
@@ -213,6 +216,7 @@ impl Server {
             let counted = watch::Sender::new(self.counted_members(current).0);
             members = counted.subscribe();
             spawn_until(tasks, stop, self.clone().follow_invited_members(counted));
+            spawn_until(tasks, stop, self.clone().follow_absences());
         }
         tasks.spawn_boxed(self.duties.clone().run(raft, leadership, members, ready, stop.clone()));
         tasks.spawn_boxed(self.clone().join_datacenter(stop.clone()));

@@ -180,7 +180,8 @@ impl TokenResolver {
         }
     }
 
-    fn is_of_own_host(&self, secret: &Secret) -> bool {
+    /// Returns whether this is the token of the invited host on which the agent runs.
+    pub fn is_of_own_host(&self, secret: &Secret) -> bool {
         let is_invited = self.rpc.connector().tls.as_ref().is_some_and(|tls| tls.is_invited());
         is_invited && !secret.0.is_empty() && self.agent_tokens.get(TokenPurpose::Agent) == *secret
     }

@@ -7,8 +7,8 @@ use crate::{
     zones::type_name,
 };
 use lictor_catalog::{
-    Check, Exclusion, Health, Instance, NODE_MAINTENANCE, REPORTED_CHECK, SERF_HEALTH, SERVICE_MAINTENANCE,
-    Text,
+    Check, Exclusion, HOST_SHUTDOWN, Health, Instance, NODE_MAINTENANCE, REPORTED_CHECK, SERF_HEALTH,
+    SERVICE_MAINTENANCE, Text,
 };
 
 const UNCONFIRMED: &str = "the servers have not confirmed that";
@@ -84,7 +84,7 @@ impl ReasonContext<'_> {
         let checks = instance.all_checks().filter(|check| !ignored.contains(&check.id));
         let failing = checks.filter(|check| check.status.health() > worst);
         let importance = |check: &&Check| {
-            let is_general = *check.id == *NODE_MAINTENANCE || *check.id == *SERF_HEALTH;
+            let is_general = [NODE_MAINTENANCE, SERF_HEALTH, HOST_SHUTDOWN].contains(&&*check.id);
             (is_general, check.id.starts_with(SERVICE_MAINTENANCE), check.status.health())
         };
         let more_important = |best, check| if importance(&check) > importance(&best) { check } else { best };
@@ -104,6 +104,7 @@ impl ReasonContext<'_> {
         let name = check.name_or_id();
         match &*check.id {
             NODE_MAINTENANCE => format!("its node {} is in maintenance mode", instance.node.name),
+            HOST_SHUTDOWN => format!("its node {} has shut down", instance.node.name),
             id if id.starts_with(SERVICE_MAINTENANCE) => "it is in maintenance mode".into(),
             SERF_HEALTH => format!("its node {} has failed", instance.node.name),
             REPORTED_CHECK if check.status.health() < Health::Critical => {

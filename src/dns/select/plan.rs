@@ -34,8 +34,8 @@ pub struct Plan<'a> {
 pub struct Group<'a> {
     pub source: Source<'a>,
     pub place: Place<'a>,
-    /// Number of the instances with each of the [`STANDINGS`].
-    pub counts: [usize; 3],
+    /// Number of the instances with each of the [`STANDINGS`], and then of those that have shut down.
+    pub counts: [usize; 4],
     /// Whether the data of another datacenter may be outdated.
     pub is_stale: bool,
 }

@@ -159,9 +159,12 @@ impl<'a> Planner<'a> {
             None => (Place::Here, false),
             Some(name) => self.place_of(source, name, has_failing)?,
         };
-        let mut group = Group { source, place, counts: [0; 3], is_stale };
+        let mut group = Group { source, place, counts: [0; 4], is_stale };
         let counts = match &group.place {
-            Place::Part(part) => Some(part.counts.map(|count| count as usize)),
+            Place::Part(part) => {
+                let [healthy, failing, on_failed_hosts] = part.counts;
+                Some([healthy, failing, on_failed_hosts, part.shut_down].map(|count| count as usize))
+            }
             _ => group.context(self.context).map(|context| context.count_standings(self.lookup)),
         };
         group.counts = counts.unwrap_or_default();

@@ -9,21 +9,23 @@ use crate::{
 use lictor_catalog::{ServiceEntry, Standing};
 
 impl AnswerContext<'_> {
-    /// Returns the number of the instances with each of the [`STANDINGS`].
-    pub(crate) fn count_standings(&self, lookup: &Lookup) -> [usize; 3] {
+    /// Returns the number of the instances with each of the [`STANDINGS`], and then of those that have shut down.
+    pub(crate) fn count_standings(&self, lookup: &Lookup) -> [usize; 4] {
         let only_passing = self.is_only_passing();
         let counts = self.with_instances(lookup, |service, [_, tag]| {
             let counter = fast::Counter::new(service, tag, self.addresses, only_passing);
             let all = counter.count(service);
-            STANDINGS.map(|standing| match standing {
-                Standing::Healthy => all.healthy,
-                _ if all.healthy == all.total => 0,
-                _ => {
-                    counter
-                        .count(&fast::subset(service, fast::Selection::Standing(standing, only_passing)))
-                        .total
-                }
-            })
+            [Standing::Healthy, Standing::Failing, Standing::OnFailedHost, Standing::ShutDown].map(
+                |standing| match standing {
+                    Standing::Healthy => all.healthy,
+                    _ if all.healthy == all.total => 0,
+                    _ => {
+                        counter
+                            .count(&fast::subset(service, fast::Selection::Standing(standing, only_passing)))
+                            .total
+                    }
+                },
+            )
         });
         counts.unwrap_or_default()
     }
@@ -51,8 +53,8 @@ impl AnswerContext<'_> {
 
     /// Returns what this datacenter contributes to the response of an agent in another one.
     pub(crate) fn part(&self, lookup: &Lookup, has_failing: bool, random: &mut fastrand::Rng) -> Part {
-        let counts = self.count_standings(lookup);
-        let mut part = Part { counts: counts.map(|count| count as u32), ..Part::default() };
+        let [counts @ .., shut_down] = self.count_standings(lookup).map(|count| count as u32);
+        let mut part = Part { counts, shut_down, ..Part::default() };
         for ((standing, count), answer) in STANDINGS.into_iter().zip(counts).zip(&mut part.answers) {
             if count > 0 && (has_failing || standing == Standing::Healthy) {
                 *answer = self.draw_standing(lookup, standing, self.items_max, random);

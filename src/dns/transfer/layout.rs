@@ -221,7 +221,7 @@ impl Layout {
         }
         let ttl_secs = whole_secs(self.service_ttl.for_service(name));
         let policy = source.policy.as_deref().filter(|_| self.settings.format > FORMAT_WITHOUT_FAILING);
-        let worst = if policy.is_some() { Standing::OnFailedHost } else { Standing::Healthy };
+        let worst = if policy.is_some() { Standing::ShutDown } else { Standing::Healthy };
         let mut add = |tag: &str, endpoints: &[&Endpoint], is_local: bool| {
             let labels = match tag {
                 "" => vec![(format!("{name}.service"), true), (format!("_{name}._tcp.service"), false)],

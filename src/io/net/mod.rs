@@ -8,6 +8,7 @@ mod descriptors;
 pub mod http1;
 pub mod http2;
 mod listen;
+pub mod listeners;
 mod lookup;
 mod own_address;
 pub mod percent;

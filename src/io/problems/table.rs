@@ -234,6 +234,16 @@ table! {
             "check port 8300 between it and the servers";
     }
 
+    /// An invited host has been [absent for longer than a reboot takes](../restarts.md#a-host-that-does-not-return).
+    HostMissing = "host_missing", Problem, is_counted: true {
+        HostMissing = "host_missing",
+            "this host has shut down or failed, and has not returned",
+            "start it, or retire it with `lictor remove NAME`";
+        HostWithoutServer = "host_without_server",
+            "this host is alive, but reaches no server",
+            "check port 8300 between it and the servers, and run `lictor status` there";
+    }
+
     /// An agent runs on a [copy of another host's disk](../hosts.md#copies-of-a-disk).
     HostCopied = "host_copied", Problem, is_counted: true {
         HostCopied = "host_copied",
@@ -322,6 +332,9 @@ table! {
     /// catalog](../outages.md#hosts-that-fail-while-the-servers-are-down), [missing lines of the audit
     /// log](../audit.md#missing-lines), and [hosts](../hosts.md).
     WorkFails = "work_fails", Problem, is_counted: true {
+        ServiceListensElsewhere = "service_listens_elsewhere",
+            "clients cannot connect to a service, because it does not listen at the address that DNS returns",
+            "let the program listen there, or correct the address of the service";
         EphemeralHostsNotRemoved = "ephemeral_hosts_not_removed",
             "the leader cannot remove the ephemeral hosts that are gone",
             "check that the primary datacenter has a leader, and that its servers have lictor 0.2.0";
@@ -486,5 +499,14 @@ table! {
         Unsupported = "unsupported",
             "an agent is too old to report its problems",
             "upgrade the agents";
+        HostInMaintenance = "host_in_maintenance",
+            "this host is absent, and in maintenance mode",
+            "run `lictor maint -disable` there once it is back";
+        HostLeft = "host_left",
+            "this host has left the datacenter, but its token is still valid",
+            "run `lictor remove NAME` if it will not return";
+        LoopbackPublished = "loopback_published",
+            "DNS returns a loopback address for a service, so clients on other hosts connect to themselves",
+            "remove the address from the service, unless every host runs it";
     }
 }

@@ -81,7 +81,7 @@ const OUTAGES: [Kind; 24] = [
 ];
 
 /// Faults that change hosts or data. No other fault affects the same datacenter at the same time.
-const CHANGES: [Kind; 9] = [
+const CHANGES: [Kind; 11] = [
     |choice| Fault::ChangeAddress(choice.servers.clone()),
     |choice| Fault::RollBack(vec![choice.host()]),
     |choice| Fault::Restore(choice.host()),
@@ -96,6 +96,8 @@ const CHANGES: [Kind; 9] = [
     |choice| Fault::Restart(choice.world.all()),
     |choice| Fault::ChangeAddress(choice.group()),
     |choice| Fault::Syncs(vec![choice.servers[0]], Syncs::Take(choice.random.u64(500..=3000))),
+    |choice| Fault::RestartInOrder(choice.group()),
+    |choice| Fault::Reboot(choice.host()),
 ];
 
 /// Changes that only hosts which were secured by hand allow. An invited host needs a new invitation instead.

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::{
     model::Suspension,
+    routine,
     storm::{self, lose_power},
     tokens::{TokenFault, User},
 };
@@ -40,6 +41,9 @@ pub enum Fault {
         free_kib: u64,
     },
     Restart(Vec<usize>),
+    /// An operator restarts these agents, one after the other.
+    RestartInOrder(Vec<usize>),
+    Reboot(usize),
     ChangeAddress(Vec<usize>),
     Rename(usize),
     /// The agents start again without their data. If these are all servers, an operator restores a snapshot.
@@ -115,7 +119,18 @@ impl Fault {
     /// Returns whether the fault is a state that lasts until its end. Other faults are events.
     pub fn lasts(&self) -> bool {
         use Fault::*;
-        !matches!(self, Restart(_) | Rename(_) | Wipe(_) | RollBack(_) | Restore(_) | Recover(_) | Storm(_))
+        !matches!(
+            self,
+            Restart(_)
+                | RestartInOrder(_)
+                | Reboot(_)
+                | Rename(_)
+                | Wipe(_)
+                | RollBack(_)
+                | Restore(_)
+                | Recover(_)
+                | Storm(_)
+        )
     }
 
     /// Returns whether all agents keep their files, and with them their gossip keys.
@@ -185,7 +200,10 @@ impl Fault {
         };
         match self {
             Fault::Kill(hosts) => hosts.iter().for_each(|at| world.kill(*at)),
-            Fault::SwitchOff(hosts) => world.switch_off(hosts),
+            Fault::SwitchOff(hosts) => {
+                world.switch_off(hosts);
+                hosts.iter().for_each(|at| world.network.machine(*at).disk.boot());
+            }
             Fault::Lose(at) => world.switch_off(&[*at]),
             Fault::Freeze(at) if world.hosts[*at].responds() => world.set_frozen(*at, true),
             Fault::Freeze(_) | Fault::Restore(_) => {}
@@ -197,6 +215,8 @@ impl Fault {
                 hosts.iter().for_each(|at| world.fill_disk(*at, *free_kib))
             }
             Fault::Restart(hosts) => restart(world, hosts, |_, _| {}),
+            Fault::RestartInOrder(hosts) => hosts.iter().for_each(|at| routine::restart(world, *at)),
+            Fault::Reboot(at) => routine::reboot(world, *at),
             Fault::ChangeAddress(hosts) => restart(world, hosts, World::change_address),
             Fault::Rename(at) => restart(world, &[*at], rename),
             Fault::Wipe(hosts) => restart(world, hosts, World::wipe),

@@ -20,6 +20,7 @@ pub mod rejections;
 mod repeats;
 mod replicas;
 mod reports;
+mod routine;
 mod secondary;
 mod services;
 mod setup;

@@ -261,7 +261,7 @@ impl Model {
             (facts.hosts[host].may_be_exiting(), Exception::ExitAfterFailedSync),
             (!sees(facts, at, host) || hears_false_failure(facts, at, host), Exception::UnreliableGossip),
             (hears_failure && self.missed.contains(&host), Exception::LeaderSeesFailure),
-            (hears_failure, Exception::CheckStartsCritical),
+            (hears_failure, Exception::ChangeOnItsWay),
             (self.may_miss_key(host) || is_neighbour && self.may_miss_key(at), Exception::HostMissesNewKey),
         ]));
         follow(&mut instance.undisturbed_since, now, disturbance.is_none());
@@ -325,12 +325,14 @@ impl Model {
         self.suspensions.contains(&suspension)
     }
 
-    /// Notes that the agent of a host has started again.
-    pub fn restart(&mut self, at: usize) {
+    /// Notes that the agent of a host has started again. After a boot, its instance is a new one.
+    pub fn restart(&mut self, at: usize, has_booted: bool) {
         let loses_replicas = self.suspensions.contains(&Suspension::LosesReplicas(at));
         let has_older_data = self.suspensions.contains(&Suspension::HasOlderData(at));
-        // Its checks are critical until their first result.
-        self.failed.insert(at, None);
+        let is_new = has_booted || loses_replicas || has_older_data;
+        if is_new {
+            self.failed.insert(at, None);
+        }
         self.starts[at] = self.now;
         self.uninformed.insert(at);
         if self.facts.hosts[at].role != Role::ClientAgent {
@@ -341,7 +343,7 @@ impl Model {
             *instance = Instance {
                 host: at,
                 may_be_unsaved: true,
-                missing_excuse: Some(Exception::CheckStartsCritical),
+                missing_excuse: instance.missing_excuse.or(is_new.then_some(Exception::ChangeOnItsWay)),
                 has_unseen_start: true,
                 may_lack_write: instance.may_lack_write,
                 cut_off_at: instance.cut_off_at,

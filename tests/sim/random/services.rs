@@ -9,7 +9,7 @@ use std::{
 
 use crate::{
     api::Api,
-    simulator::{now, program::OPERATOR, tcp},
+    simulator::{links::LOOPBACK, now, tcp},
     world::Host,
 };
 use lictor_io::sim::Listener;
@@ -39,6 +39,13 @@ pub fn set_running(agent: Api, is_running: bool) {
     }
 }
 
+/// Lets an instance count as stopped although it still listens, because its host shuts down.
+pub fn expect_withdrawal(agent: Api) {
+    if let Some((_, start)) = RUNNING.lock().unwrap().get_mut(&agent.0) {
+        *start = u64::MAX - START_TIME;
+    }
+}
+
 pub fn is_running(agent: Api) -> bool {
     RUNNING.lock().unwrap().contains_key(&agent.0)
 }
@@ -56,5 +63,5 @@ pub fn accept() {
 }
 
 fn address(agent: Api) -> SocketAddr {
-    (OPERATOR, 9000 + u16::from(agent.0.octets()[3])).into()
+    (LOOPBACK, 9000 + u16::from(agent.0.octets()[3])).into()
 }

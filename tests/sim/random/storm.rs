@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::{model::LIMIT, services};
+use super::{model::LIMIT, routine, services};
 use crate::{
     simulator::{disk::Syncs, links::Quality},
     support::system::{say, thread},
@@ -20,7 +20,7 @@ pub fn blow(world: &mut World, random: &mut Rng, faults: usize) {
         let (at, other) = (host().unwrap(), host().unwrap());
         let name = world.hosts[at].name.clone();
         let is_running = world.hosts[at].process.as_mut().is_some_and(|process| !process.has_ended());
-        let what = match random.u8(..20) {
+        let what = match random.u8(..21) {
             _ if world.hosts[at].is_frozen => {
                 world.set_frozen(at, false);
                 "continues".into()
@@ -99,6 +99,14 @@ pub fn blow(world: &mut World, random: &mut Rng, faults: usize) {
                 let is_running = !services::is_running(world.api(at));
                 services::set_running(world.api(at), is_running);
                 format!("{} its instance", if is_running { "starts" } else { "stops" })
+            }
+            20 => {
+                repair(world, at);
+                routine::begin_shutdown(world, at);
+                routine::end_shutdown(world, at);
+                world.start(at);
+                services::set_running(world.api(at), true);
+                "is rebooted".into()
             }
             16 | 17 => {
                 world.all().into_iter().for_each(|at| repair(world, at));

@@ -46,6 +46,9 @@ struct Agent {
     is_ready: bool,
     /// The last known value of [`Program::thaws`].
     thaws: usize,
+    /// The number of its host's boots at its start.
+    boots: u32,
+    is_invited: bool,
     /// When its status may be read again.
     status_due: u64,
 }
@@ -73,6 +76,8 @@ impl Watch {
             program: program(place),
             is_ready: true,
             thaws: 0,
+            boots: place.machine.disk.boots(),
+            is_invited: world.hosts[0].is_invited,
             status_due: 0,
         };
         let packet = |datacenter: String| {
@@ -151,7 +156,10 @@ impl State {
             let is_new = !Arc::ptr_eq(&current, known);
             if is_new {
                 (agent.program, agent.is_ready) = (current, false);
-                self.model.restart(at);
+                // Only a host from `lictor init` tells a restart from a boot.
+                let boots = agent.place.machine.disk.boots();
+                self.model
+                    .restart(at, std::mem::replace(&mut agent.boots, boots) != boots || !agent.is_invited);
             }
             let thaws = agent.program.thaws.load(Relaxed);
             if std::mem::replace(&mut agent.thaws, thaws) != thaws {

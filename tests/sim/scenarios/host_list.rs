@@ -129,8 +129,9 @@ fn ephemeral_hosts_are_removed_when_they_leave() {
     assert!(oak.run(&["invite", "-list"]).success().contains("ephemeral"));
     let [mut ash, mut ivy] = ["ash", "ivy"].map(|name| Site::joined(name, &[&invitation]));
     let mut fen = Site::joined("fen", &[&oak.invite(&["-ephemeral", "-datacenter=dc2"])]);
-    let mut fir = Site::joined("fir", &[&oak.invite(&[])]);
-    for site in [&mut ash, &mut ivy, &mut fen, &mut fir] {
+    let fir = Site::joined("fir", &[&oak.invite(&[])]);
+    fir.run(&["leave"]).success();
+    for site in [&mut ash, &mut ivy, &mut fen] {
         let mut agent = site.agent.take().unwrap();
         agent.signal("TERM");
         agent.finish(DEADLINE);

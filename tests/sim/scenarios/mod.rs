@@ -24,6 +24,7 @@ mod intruders;
 mod invitations;
 mod invited_hosts;
 mod latest_queries;
+mod listeners;
 mod long_runs;
 mod lost_datacenters;
 mod members;
@@ -38,6 +39,7 @@ mod problems;
 mod read_replicas;
 mod remote_requests;
 mod replicas;
+mod restarts;
 mod rotation;
 mod servers;
 mod sessions;
@@ -75,6 +77,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     invitations::SCENARIOS,
     invited_hosts::SCENARIOS,
     latest_queries::SCENARIOS,
+    listeners::SCENARIOS,
     long_runs::SCENARIOS,
     lost_datacenters::SCENARIOS,
     members::SCENARIOS,
@@ -89,6 +92,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     read_replicas::SCENARIOS,
     remote_requests::SCENARIOS,
     replicas::SCENARIOS,
+    restarts::SCENARIOS,
     servers::SCENARIOS,
     sessions::SCENARIOS,
     sick_leader::SCENARIOS,

@@ -42,6 +42,8 @@ struct State {
     /// Blocking work takes up to this many milliseconds longer than usual.
     slowness: u64,
     unsynced: Vec<Unsynced>,
+    /// How often the host has booted from this disk since its first start.
+    boots: u32,
 }
 
 /// The writes to a file since its last sync.
@@ -102,6 +104,15 @@ impl Disk {
         threads::block_until(now() + 100);
     }
 
+    /// Gives the host a new boot ID.
+    pub fn boot(&self) {
+        self.0.lock().unwrap().boots += 1;
+    }
+
+    pub fn boots(&self) -> u32 {
+        self.0.lock().unwrap().boots
+    }
+
     /// Returns how long the next piece of blocking work takes. Some of it lasts until the next step.
     pub(super) fn delay(&self) -> Duration {
         let usual = if fastrand::u8(..8) == 0 { fastrand::u64(..=super::STEP) } else { 0 };
@@ -119,6 +130,10 @@ impl Disk {
         match state.unsynced.iter_mut().find(|unsynced| unsynced.inode == metadata.ino()) {
             Some(unsynced) => unsynced.writes.push(write),
             None => {
+                // Some files are replaced again and again without a sync.
+                state
+                    .unsynced
+                    .retain(|unsynced| unsynced.file.metadata().is_ok_and(|found| found.nlink() > 0));
                 // A duplicate of the file would keep its locks.
                 let path = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file));
                 let file = File::options().write(true).open(path)?;
@@ -170,6 +185,7 @@ impl Disk {
     /// Undoes the last writes of each file that are not synced: all of them, or a random number. Then a part of the
     /// first undone write may stay.
     pub fn lose_power(&self) {
+        self.boot();
         for Unsynced { file, writes, .. } in self.0.lock().unwrap().unsynced.drain(..) {
             let kept = if fastrand::u8(..3) == 0 { 0 } else { fastrand::usize(..=writes.len()) };
             for (at, write) in writes.iter().enumerate().skip(kept).rev() {

@@ -35,10 +35,11 @@ pub struct Quality {
     pub delay_millis_max: u64,
 }
 
+pub const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const SMALL_BYTES_MAX: usize = 1200;
 
 fn is_local(from: IpAddr, to: IpAddr) -> bool {
-    from == to || from == OPERATOR || to == OPERATOR
+    from == to || [from, to].iter().any(|ip| [OPERATOR, LOOPBACK].contains(ip))
 }
 
 pub fn links() -> MutexGuard<'static, Links> {

@@ -131,6 +131,15 @@ impl sim::World for World {
         Ok(Box::new(udp::Socket::bind(address)?))
     }
 
+    fn listeners(&self) -> Vec<SocketAddr> {
+        // All hosts share the loopback address, so their programs have different ports.
+        tcp::listeners_at([Some(links::LOOPBACK), self.address()].into_iter().flatten())
+    }
+
+    fn boot_id(&self) -> String {
+        current().disk.boots().to_string()
+    }
+
     fn poll_running(&self, cx: &mut Context) -> Poll<()> {
         program::poll_running(cx)
     }

@@ -107,6 +107,13 @@ pub fn connection_pauses(from: IpAddr, to: IpAddr) -> impl Iterator<Item = Durat
     once(1 + round_trip).chain((0..6).map(|attempt| 1000 << attempt)).map(Duration::from_millis)
 }
 
+/// Returns the addresses of the listeners with one of these IP addresses.
+pub fn listeners_at(ips: impl Iterator<Item = IpAddr>) -> Vec<SocketAddr> {
+    let listeners = LISTENERS.lock().unwrap();
+    let found = ips.flat_map(|ip| listeners.range(SocketAddr::new(ip, 0)..=SocketAddr::new(ip, u16::MAX)));
+    found.map(|(address, _)| *address).collect()
+}
+
 /// Tries to connect. Returns `None` if a packet was lost.
 pub fn try_connect(from: IpAddr, to: SocketAddr) -> io::Result<Option<Stream>> {
     if [(from, to.ip()), (to.ip(), from)].iter().any(|(from, to)| links().send(*from, *to).is_none()) {
@@ -405,7 +412,9 @@ impl Listener {
             return Err(io::Error::from_raw_os_error(EADDRINUSE));
         }
         listeners.insert(address, Backlog { owner: owner.clone(), streams: VecDeque::new(), acceptor: None });
-        *owner.address.lock().unwrap() = Some(address.ip());
+        if address.ip() != super::links::LOOPBACK {
+            *owner.address.lock().unwrap() = Some(address.ip());
+        }
         owner.sockets.fetch_add(1, Relaxed);
         Ok(Listener { address, owner })
     }

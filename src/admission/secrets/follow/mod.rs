@@ -309,6 +309,7 @@ impl Follower {
         if let Some(former) = former.secrets.as_ref().filter(|_| secrets.credential.is_empty()) {
             secrets.credential.clone_from(&former.credential);
         }
+        secrets.is_ephemeral = secrets.is_ephemeral.or(keeper.is_ephemeral());
         self.has_credential = keeper.is_credential_current(&secrets);
         for pool in &mut self.pools {
             let (keys, is_shared) =

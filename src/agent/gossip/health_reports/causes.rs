@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use lictor_catalog::{
-    Catalog, Check, Health, Instance, Key, NODE_MAINTENANCE, NodeEntry, ReportedCause, SERVICE_MAINTENANCE,
-    fold, fold_key,
+    Catalog, Check, HOST_SHUTDOWN, Health, Instance, Key, NODE_MAINTENANCE, NodeEntry, ReportedCause,
+    SERVICE_MAINTENANCE, fold, fold_key,
 };
 
 /// Returns the causes for the instances of `stored` whose service may be returned although it fails. `own` has the
@@ -26,7 +26,7 @@ pub fn find(
         let is_own = |check: &Check| {
             check.id.strip_prefix(SERVICE_MAINTENANCE).is_some_and(|it| it.eq_ignore_ascii_case(id))
         };
-        checks.iter().any(|check| *check.id == *NODE_MAINTENANCE || is_own(check))
+        checks.iter().any(|check| [NODE_MAINTENANCE, HOST_SHUTDOWN].contains(&&*check.id) || is_own(check))
     };
     let causes = affected.into_iter().filter(|instance| !instance.is_in_maintenance()).map(|instance| {
         let id = fold_key(&instance.service.id);

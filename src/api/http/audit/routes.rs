@@ -93,6 +93,7 @@ const RULES: &[(&str, Recorded, &[Field])] = &[
     ("/v1/agent/service/deregister/", Writes, &[Path("instance")]),
     ("/v1/agent/service/maintenance/", Writes, &[Path("instance"), Parameter("enable")]),
     ("/v1/agent/service/register", Writes, &[Body("service", &["Name"]), Body("instance", &["ID"])]),
+    ("/v1/agent/shutdown", Writes, &[]),
     ("/v1/agent/sign-in", Writes, &[Response("token", "AccessorID")]),
     ("/v1/agent/sign-in/redeem", Writes, &[Response("token", "AccessorID")]),
     ("/v1/agent/token/", Writes, &[CheckedPath("purpose")]),

@@ -89,6 +89,13 @@ pub fn answer(route: &'static Route, call: Call) -> Pending<'static, Outcome> {
         (Resolution::Known(Err(_)) | Resolution::Remote(_), Requirement::Nothing) => {
             Authorization::without_rights()
         }
+        // A shutdown cannot wait for servers that do not respond.
+        (Resolution::Remote(_), _)
+            if route.path == "/v1/agent/shutdown"
+                && call.api.cluster.token_resolver().is_of_own_host(&call.caller.token) =>
+        {
+            Authorization::of_own_host(&call.api.cluster.identity().node_name)
+        }
         (Resolution::Known(Ok(authorization)), _) => authorization,
         (Resolution::Known(Err(error)), _) => return Box::pin(ready(Err(error.into()))),
         (Resolution::Remote(authorization), _) => {

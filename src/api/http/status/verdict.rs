@@ -136,5 +136,12 @@ fn has_failed_member(members: &[Member], checks: &List<FailingCheck>) -> bool {
         return checks.failing > checks.items.len()
             || checks.items.iter().any(|check| check.id == "serfHealth");
     }
-    members.iter().any(|member| member.status() == "failed")
+    // Maintenance mode makes an absence a planned one.
+    let is_planned = |member: &Member| {
+        checks
+            .items
+            .iter()
+            .any(|check| check.id == lictor_catalog::NODE_MAINTENANCE && check.node == member.name)
+    };
+    members.iter().any(|member| member.status() == "failed" && !is_planned(member))
 }

@@ -8,6 +8,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use futures_util::{
@@ -74,6 +75,8 @@ const HEADER_BYTES_MIN: usize = 8192;
 const SMALL_BODY_BYTES_MAX: u64 = 64 << 10;
 /// Maximum number of requests that an HTTP/2 connection can have at the same time. Clients wait before they send more.
 const STREAMS_MAX: u32 = 100;
+/// Time for which a stopping server waits for the first request of a connection that it has accepted.
+const FIRST_REQUEST_WAIT: Duration = Duration::from_millis(250);
 
 impl Connection {
     /// Serves HTTP/1.1 until the client closes the connection or this server stops.
@@ -81,7 +84,9 @@ impl Connection {
         let (router, offer, from) = (self.router, self.offer, self.from);
         // Whether the last request was answered before the end of its body.
         let has_unread_body = &AtomicBool::new(false);
+        let has_request = &AtomicBool::new(false);
         let respond = service_fn(move |request: Request<Incoming>| {
+            has_request.store(true, Relaxed);
             let waits_to_send = request.headers().contains_key(EXPECT);
             let (request, body) = SharedBody::share(request);
             let response = respond_to(request, &router, offer, from);
@@ -116,6 +121,12 @@ impl Connection {
             () = self.shutdown.cancelled() => None,
         };
         let Some(is_invalid) = is_invalid else {
+            // hyper would close a new connection before it has read the request.
+            if !has_request.load(Relaxed)
+                && Box::pin(timeout(FIRST_REQUEST_WAIT, &mut connection)).await.is_ok()
+            {
+                return;
+            }
             Pin::new(&mut connection).graceful_shutdown();
             let _ = Box::pin(timeout(self.limits.stop_wait, &mut connection)).await;
             return;

@@ -21,7 +21,7 @@ mod tests;
 mod ttl_journal;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     mem::replace,
     path::Path,
     sync::{
@@ -40,7 +40,7 @@ use super::{
 };
 use crate::now;
 use lictor_catalog::Key;
-use lictor_check::Kind;
+use lictor_check::{Kind, Resumption};
 use lictor_io::{
     clock,
     mutex::lock,
@@ -68,6 +68,8 @@ pub struct Store {
     unsaved: Ids,
     /// The files of the last refused change and the error, until they could be written.
     refused: Option<(Files, String)>,
+    /// The checks that continue from before a restart, until the start.
+    pub(super) resumed: BTreeMap<Key, Resumption>,
 }
 
 /// Sends jobs to the thread that owns the files.
@@ -174,7 +176,15 @@ impl Store {
     pub fn open(data_dir: &Path, local: &mut Local) -> Result<Store, String> {
         let (files, entries) = RegistrationFiles::open(data_dir)?;
         let (journal, unsaved) = (TtlJournal::open(data_dir), Ids::default());
-        let mut store = Store { files, journal, sync_due: None, journal_error: None, unsaved, refused: None };
+        let mut store = Store {
+            files,
+            journal,
+            sync_due: None,
+            journal_error: None,
+            unsaved,
+            refused: None,
+            resumed: BTreeMap::new(),
+        };
         local.restore(entries);
         let unsaved = local.take_unsaved();
         if let Err(error) = store.files.write(files_of(local, &unsaved)) {
@@ -182,10 +192,15 @@ impl Store {
             store.unsaved = unsaved;
         }
         let unix_secs = unix_time_secs();
-        store.journal.retain(|id, state| local.saves_ttl_state(id) && state.expires > unix_secs);
+        store.journal.retain(|id, state| {
+            local.saves_ttl_state(id) && state.expires > unix_secs && !local.has_booted()
+        });
         for TtlState { check, status, output, .. } in store.journal.states().values() {
             local.restore_state(check, status.clone(), output.clone(), now());
         }
+        let ttl_left =
+            |id: &Key| Some(Duration::from_secs(store.journal.states().get(id)?.expires - unix_secs));
+        store.resumed = local.resume_checks(ttl_left, now());
         store.sync();
         Ok(store)
     }
@@ -198,7 +213,10 @@ impl Store {
         supervisor: &Supervisor,
     ) -> JoinHandle<()> {
         let mut locked = state.lock();
-        self.journal.states().iter().for_each(|(id, saved)| locked.runner.record_report(id, &saved.output));
+        let resumed = std::mem::take(&mut self.resumed);
+        for (id, saved) in self.journal.states().iter().filter(|(id, _)| !resumed.contains_key(*id)) {
+            locked.runner.record_report(id, &saved.output);
+        }
         drop(locked);
         let job = supervisor.job(Code::RegistrationsNotSaved);
         let refusals = supervisor.job(Code::RegistrationsRefused);

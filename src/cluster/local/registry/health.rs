@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Local, LocalCheck};
-use lictor_catalog::{Check, Health, Key, NodeEntry, RESTORED_SERF_HEALTH, fold_key};
+use super::{Local, LocalCheck, recent::Past};
+use crate::agent_node::is_shut_down;
+use lictor_catalog::{Check, Health, Key, NodeEntry, RESTORED_SERF_HEALTH, SERF_HEALTH, Status, fold_key};
 
 impl Local {
     /// Returns the health of each instance, by its ID in lower case. It is [`Health::Unknown`] while it depends on a check
@@ -22,10 +23,17 @@ impl Local {
         all
     }
 
-    /// Gives the checks without a result their status in the catalog, if the node is from a snapshot of Consul. Their
-    /// initial status would end the sessions that depend on them.
+    /// Gives the checks without a result their status in the catalog, if the node is from a snapshot of Consul, or if a
+    /// permanent host has restarted without saved results. Their initial status would end the sessions that depend on them.
     pub fn adopt_restored_results(&mut self, entry: &NodeEntry) {
-        if !entry.checks().iter().any(|check| *check.id == *RESTORED_SERF_HEALTH) {
+        let is_first = !std::mem::replace(&mut self.has_seen_catalog, true);
+        let is_alive =
+            entry.checks().iter().any(|check| *check.id == *SERF_HEALTH && check.status == Status::Passing);
+        let has_restarted = is_first
+            && matches!(self.past.as_deref(), Some(Past::Unknown))
+            && is_alive
+            && !is_shut_down(entry);
+        if !has_restarted && !entry.checks().iter().any(|check| *check.id == *RESTORED_SERF_HEALTH) {
             return;
         }
         for stored in entry.all_checks() {

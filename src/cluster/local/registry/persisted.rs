@@ -159,10 +159,11 @@ impl Local {
     }
 
     /// Returns whether the last status of this check is saved. That is the case for TTL checks, unless a file
-    /// defines them inside a service. `id` is in lower case.
+    /// defines them inside a service and the host is not permanent. `id` is in lower case.
     pub fn saves_ttl_state(&self, id: &str) -> bool {
         let source = self.checks.get(id).map(|own| own.source);
-        source.is_some_and(|source| source != Source::FileService) && self.ttl_check(id).is_ok()
+        source.is_some_and(|source| source != Source::FileService || self.past.is_some())
+            && self.ttl_check(id).is_ok()
     }
 
     /// Restores the saved result of a TTL check. If it is critical, that counts from `now`. `id` is in lower case.

@@ -1,4 +1,4 @@
-//! `/v1/agent/members`, `join`, `leave` and `force-leave`: the gossip pool of this agent.
+//! `/v1/agent/members`, `join`, `leave`, `shutdown` and `force-leave`: the gossip pool of this agent.
 
 use crate::http::{
     filter::AgentMember,
@@ -19,6 +19,10 @@ pub const ROUTES: &[Route] = &[
         .rejects(Enterprise::Partitions),
     Route::put("/v1/agent/leave", WriteOwn(Resource::Agent), Repeat::Never, |call| Box::pin(leave(call)))
         .rejects(Enterprise::None),
+    Route::put("/v1/agent/shutdown", WriteOwn(Resource::Node), Repeat::Never, |call| {
+        Box::pin(shutdown(call))
+    })
+    .rejects(Enterprise::None),
     Route::put("/v1/agent/force-leave/", Write(Resource::Operator), Repeat::Never, |call| {
         Box::pin(force_leave(call))
     })
@@ -62,6 +66,10 @@ async fn join(call: Call) -> Outcome {
 async fn leave(call: Call) -> Outcome {
     call.api.agent.leave().await;
     Ok(Reply::empty().last())
+}
+
+async fn shutdown(call: Call) -> Outcome {
+    Ok(Reply::flag(call.api.agent.begin_shutdown(call.cause()).await))
 }
 
 async fn force_leave(call: Call) -> Outcome {

@@ -60,7 +60,11 @@ pub(crate) fn visible<'a>(call: &Call, problem: &'a Problem) -> (&'a str, &'a st
     let Problem { node, service, text, full_text, .. } = problem;
     let may_read = |resource, name: &str| name.is_empty() || call.may_list(resource, name);
     let has_node = may_read(Resource::Node, node);
-    let is_full = may_read(Resource::Service, service) && (has_node || !full_text.contains(&**node));
+    let has_services = match problem.is(Kind::HostMissing) {
+        true => has_node && service.split(',').all(|name| may_read(Resource::Service, name)),
+        false => may_read(Resource::Service, service),
+    };
+    let is_full = has_services && (has_node || !full_text.contains(&**node));
     (if has_node { node } else { "" }, if is_full && !full_text.is_empty() { full_text } else { text })
 }
 

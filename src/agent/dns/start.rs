@@ -1,0 +1,33 @@
+//! Decides when a starting agent reads its first requests. A resolver takes SERVFAIL as a reason to ask its next name
+//! server, which denies all names of the catalog. So it is better that the requests wait in their sockets.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use lictor_cluster::Cluster;
+use lictor_dns::{CatalogState, Published};
+
+/// Longest time for which a starting agent waits for a current catalog. It answers from the stored one after that.
+const CATALOG_WAIT: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Cancels `serves` once the agent can answer, or has waited long enough.
+pub async fn open_when_ready(cluster: Arc<Cluster>, published: Published, serves: CancellationToken) {
+    let is_ready = async {
+        while !can_answer(&cluster, &published) {
+            sleep(CHECK_INTERVAL).await;
+        }
+    };
+    let _is_late = timeout(CATALOG_WAIT, is_ready).await;
+    serves.cancel();
+}
+
+fn can_answer(cluster: &Cluster, published: &Published) -> bool {
+    match published.freshness.of_catalog() {
+        CatalogState::Current => published.catalog.load().is_some(),
+        CatalogState::Forwarded => cluster.client().is_none_or(|client| client.has_reached_a_server()),
+        CatalogState::Stale | CatalogState::Incomplete => false,
+    }
+}

@@ -1,0 +1,112 @@
+//! How a permanent host tells the others about a restart and a shutdown. It stays in the catalog during both.
+//!
+//! | Event | Its instances | Its sessions |
+//! |---|---|---|
+//! | the agent restarts | stay | stay |
+//! | the host begins to shut down | leave DNS | stay |
+//! | the agent stops during that shutdown | stay out | end |
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::{gossip::health_reports::is_cut_off, shared::Shared};
+use lictor_catalog::fold;
+use lictor_cluster::local::{Cause, SPREAD_TIME};
+use lictor_gossip::Presence;
+use lictor_io::clock::next_round;
+
+/// How far a host is on its way down.
+#[derive(Default)]
+pub struct Departure {
+    /// Whether the configuration is that of a permanent host.
+    pub is_configured: bool,
+    /// Cancelled once the agent has announced a restart.
+    pub restarts: CancellationToken,
+    /// Cancelled once the catalog has the shutdown of this host.
+    pub is_withdrawn: CancellationToken,
+}
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Time without a leader after which a host announces that. An election causes no gossip this way.
+const CUT_OFF_TIME: Duration = Duration::from_secs(30);
+/// Time in which gossip sends a changed tag to several members, which pass it on.
+const SEND_TIME: Duration = Duration::from_millis(300);
+/// Longest time by which a shutdown waits for its instances to leave DNS. The programs stop after that in any case.
+const WITHDRAWAL_TIME: Duration = Duration::from_millis(4500);
+/// Pause between two questions whether the catalog has the shutdown.
+const ASK_PAUSE: Duration = Duration::from_millis(50);
+
+impl Shared {
+    /// Returns whether this host is expected until an operator removes it. Only the servers know whether a client agent
+    /// is ephemeral, and those of 0.2.0 do not say it.
+    pub fn is_permanent(&self) -> bool {
+        let is_ephemeral = self.keeper.as_ref().and_then(|keeper| keeper.is_ephemeral());
+        self.departure.is_configured && (self.cluster.identity().server || is_ephemeral == Some(false))
+    }
+
+    /// Takes the instances of a permanent host out of DNS, and waits until clients no longer get them.
+    pub async fn withdraw(&self, cause: Cause) {
+        let deadline = Instant::now() + WITHDRAWAL_TIME;
+        tracing::info!("this host shuts down, so its instances leave DNS");
+        self.registrations.begin_shutdown(cause);
+        let is_written = async {
+            while !self.cluster.has_own_shutdown().await {
+                sleep(ASK_PAUSE).await;
+            }
+        };
+        if timeout(WITHDRAWAL_TIME, is_written).await.is_err() {
+            return tracing::warn!(
+                "no server has confirmed the shutdown, so other agents learn of it by gossip"
+            );
+        }
+        self.departure.is_withdrawn.cancel();
+
+        let ttls = self.settings.dns.load().service_ttl.clone();
+        let ttl =
+            self.registrations.services().iter().map(|service| ttls.for_service(&fold(&service.name))).max();
+        sleep_until(
+            deadline.min(Instant::now() + SPREAD_TIME + ttl.unwrap_or_default().min(WITHDRAWAL_TIME)),
+        )
+        .await;
+    }
+
+    /// Tells the other agents why the agent of a permanent host stops.
+    pub async fn announce_stop(&self) {
+        if !self.registrations.is_shutting_down() {
+            tracing::info!("announcing a restart: the services and sessions of this host stay");
+            self.departure.restarts.cancel();
+            self.set_presence(Presence::Restarting).await;
+            sleep(SEND_TIME).await;
+        } else if self.departure.is_withdrawn.is_cancelled() && self.cluster.client().is_some() {
+            // The leader then ends the sessions, but keeps the node. A server would lose its vote by leaving.
+            self.membership.leave().await;
+        }
+    }
+
+    async fn set_presence(&self, presence: Presence) {
+        let _is_set =
+            self.membership.pool.set_tag(Presence::TAG.into(), Some(presence.as_str().into())).await;
+    }
+}
+
+/// Keeps the tag of a permanent host current, until its agent restarts.
+pub async fn announce(shared: Arc<Shared>) {
+    let mut last_contact = Instant::now();
+    let mut announced = None;
+    let follow = async {
+        loop {
+            if !is_cut_off(&shared.cluster, &shared.registrations) {
+                last_contact = Instant::now();
+            }
+            let presence =
+                if last_contact.elapsed() < CUT_OFF_TIME { Presence::Running } else { Presence::CutOff };
+            if shared.is_permanent() && announced.replace(presence) != Some(presence) {
+                shared.set_presence(presence).await;
+            }
+            next_round(CHECK_INTERVAL).await;
+        }
+    };
+    shared.departure.restarts.run_until_cancelled(follow).await;
+}

@@ -1,0 +1,69 @@
+//! Restarts and reboots as an operator makes them. On hosts from `lictor init`, no answer may be wrong for a moment.
+
+use std::time::Duration;
+
+use super::services;
+use crate::{
+    support::{run, system::thread},
+    world::World,
+};
+
+const ASK_PAUSE: Duration = Duration::from_millis(100);
+
+/// Stops an agent for up to 12 s. Its instance must stay in all answers of its datacenter.
+pub fn restart(world: &mut World, at: usize) {
+    stop(world, at);
+    watch(world, at, true, fastrand::u32(..120));
+    world.start(at);
+    watch(world, at, true, 100);
+}
+
+/// Reboots a host. Its instance must be in no answer from before its program stops until that runs again.
+pub fn reboot(world: &mut World, at: usize) {
+    begin_shutdown(world, at);
+    watch(world, at, false, 5);
+    end_shutdown(world, at);
+    watch(world, at, false, fastrand::u32(..300));
+    world.start(at);
+    watch(world, at, false, 50);
+    services::set_running(world.api(at), true);
+}
+
+/// Does what `lictor-shutdown.service` does. systemd goes on even if that fails.
+pub fn begin_shutdown(world: &mut World, at: usize) {
+    services::expect_withdrawal(world.api(at));
+    run(&mut world.cli(at, &["maint", "-shutdown"]));
+}
+
+pub fn end_shutdown(world: &mut World, at: usize) {
+    services::set_running(world.api(at), false);
+    stop(world, at);
+    world.network.machine(at).disk.boot();
+}
+
+fn stop(world: &mut World, at: usize) {
+    let process = world.hosts[at].process.as_mut().expect("the agent runs");
+    process.signal("TERM");
+    process.exit_code();
+    world.kill(at);
+}
+
+/// Asks the other agents of the datacenter this many times whether they return the instance of a host.
+fn watch(world: &World, at: usize, is_expected: bool, rounds: u32) {
+    let host = &world.hosts[at];
+    for _ in 0..rounds {
+        for other in
+            world.agents(&host.datacenter).into_iter().filter(|other| *other != at && host.is_invited)
+        {
+            let answer = world.api(other).resolve("web.service.consul").unwrap();
+            let name = &world.hosts[other].name;
+            assert_eq!(
+                answer.addresses.contains(&host.address),
+                is_expected,
+                "{name} is wrong about {}",
+                host.name
+            );
+        }
+        thread::park_timeout(ASK_PAUSE);
+    }
+}

@@ -1,0 +1,315 @@
+//! Restarts of the agent, reboots and absences of hosts from `lictor init`.
+
+use serde_json::json;
+
+use crate::{
+    simulator::{links::links, now},
+    site::{Program, Site, addresses, servers, sleep, watch_closely, watch_name},
+    support::machine,
+};
+
+scenarios![
+    restart_and_crash_keep_instances_sessions_and_history,
+    first_answers_after_a_restart_are_right_in_both_datacenters,
+    stopped_agent_fails_after_15_seconds_and_a_silent_one_sooner,
+    ttl_keeps_running_across_a_restart_but_not_across_a_boot,
+    changed_check_and_old_status_start_as_critical,
+    shutdown_takes_instances_out_before_their_programs_stop_and_keeps_sessions,
+    shutdown_without_servers_takes_at_most_5_seconds,
+    host_that_does_not_return_stays_a_problem_until_it_is_removed,
+    host_without_a_server_is_a_problem_and_one_in_maintenance_a_note,
+    ephemeral_host_and_explicit_setting_leave_as_before,
+    maint_waits_until_dns_shows_the_change,
+];
+
+const DB: &str = "db.service.consul";
+
+fn server_and_clients() -> [Site; 3] {
+    let oak = Site::joined("oak", &[]);
+    let [ash, fir] = ["ash", "fir"].map(|name| Site::joined(name, &[&oak.invite(&[])]));
+    sleep(5);
+    [oak, ash, fir]
+}
+
+fn shut_down(site: &mut Site) {
+    site.run(&["maint", "-shutdown"]).success();
+    site.stop();
+}
+
+fn boot(site: &mut Site) {
+    machine(&site.address.to_string()).disk.boot();
+    site.restart();
+}
+
+fn restart_and_crash_keep_instances_sessions_and_history() {
+    let [oak, elm, _yew] = servers();
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    for mut site in [ash, elm] {
+        let program = Program::start();
+        let checks = Vec::from_iter((0..30).map(|_| json!({"tcp": program.address, "interval": "30s"})));
+        site.define(&json!({"name": site.name, "checks": checks}));
+        let name = format!("{}.service.consul", site.name);
+        oak.wait_for_name(&name, &[&site]);
+        let session = oak.create_session(&site, &[&format!("service:{}:30", site.name)]);
+        sleep(5);
+        let before = oak.run(&["events", "-service", site.name, "-since", "1h"]).success();
+
+        for way in ["restart", "upgrade", "crash"] {
+            if way == "restart" {
+                assert_eq!(site.stop(), Some(i32::from(site.name == "elm")));
+                watch_closely(&oak, &name, &[&site], 14);
+            }
+            site.agent = None;
+            if way == "upgrade" {
+                std::fs::remove_file(site.folder.join("data/recent-checks.json")).unwrap();
+            }
+            site.restart();
+            watch_closely(&oak, &name, &[&site], 10);
+            assert!(oak.has_session(&session), "{way} of {}", site.name);
+        }
+        assert_eq!(oak.run(&["events", "-service", site.name, "-since", "1h"]).success(), before);
+    }
+}
+
+fn first_answers_after_a_restart_are_right_in_both_datacenters() {
+    let [oak, elm, yew] = servers();
+    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    for site in &mut [ash, elm, oak] {
+        site.wait_for_name("web.service.dc2.consul", &[&far]);
+        site.stop();
+        site.restart();
+        assert_eq!(site.resolve("web.service.dc2.consul"), addresses(&[&far]), "at {}", site.name);
+
+        // The stored catalog lacks this service.
+        site.agent = None;
+        yew.define(&json!({"name": site.name}));
+        site.restart();
+        assert_eq!(
+            site.resolve(&format!("{}.service.consul", site.name)),
+            addresses(&[&yew]),
+            "at {}",
+            site.name
+        );
+        sleep(15);
+    }
+}
+
+fn stopped_agent_fails_after_15_seconds_and_a_silent_one_sooner() {
+    let [oak, mut ash, fir] = server_and_clients();
+    let secs_until_out = || {
+        let start = now();
+        oak.wait_for_name("web.service.consul", &[&oak, &fir]);
+        (now() - start) / 1000
+    };
+    ash.stop();
+    assert!((15..22).contains(&secs_until_out()));
+    ash.restart();
+    sleep(10);
+    ash.agent = None;
+    assert!((1..10).contains(&secs_until_out()), "the announcement has outlasted the restart");
+}
+
+fn ttl_keeps_running_across_a_restart_but_not_across_a_boot() {
+    let [oak, mut ash, _fir] = server_and_clients();
+    ash.define(&json!({"name": "db", "check": {"ttl": "60s"}}));
+    let report = |ash: &Site| ash.request(&oak.token("admin"), "PUT", "/v1/agent/check/pass/service:db", "");
+    report(&ash);
+    sleep(40);
+    ash.stop();
+    ash.restart();
+    watch_closely(&oak, DB, &[&ash], 12);
+    sleep(10);
+    watch_name(&[&oak], DB, &[], 1);
+
+    report(&ash);
+    shut_down(&mut ash);
+    boot(&mut ash);
+    watch_closely(&oak, DB, &[], 5);
+    ash.restart();
+    watch_closely(&oak, DB, &[], 5);
+    report(&ash);
+    oak.wait_for_name(DB, &[&ash]);
+}
+
+fn changed_check_and_old_status_start_as_critical() {
+    let [oak, mut ash, _fir] = server_and_clients();
+    for (change, expected) in [("none", 1), ("definition", 0), ("age", 0), ("boot", 0)] {
+        // With the threshold, a check that has kept its status passes for another two intervals.
+        let mut program = Program::start();
+        let mut service = program.service("db", json!({"failures_before_critical": 3}));
+        ash.define(&service);
+        oak.wait_for_name(DB, &[&ash]);
+        sleep(1);
+        ash.stop();
+        program.set_running(false);
+        match change {
+            "definition" => {
+                service["check"]["timeout"] = "2s".into();
+                ash.folder.write("db.json", &json!({"service": service}).to_string());
+            }
+            "age" => sleep(70),
+            "boot" => machine(&ash.address.to_string()).disk.boot(),
+            _ => {}
+        }
+        ash.restart();
+        sleep(8);
+        assert_eq!(oak.resolve(DB).len(), expected, "{change}");
+    }
+}
+
+fn shutdown_takes_instances_out_before_their_programs_stop_and_keeps_sessions() {
+    let [oak, mut ash, fir] = server_and_clients();
+    let mut program = Program::start();
+    ash.define(&program.service("db", json!({})));
+    ash.define(&json!({"name": "alias", "check": {"alias_service": "db"}}));
+    for service in ["db", "web"] {
+        let meta = json!({"lictor-min-healthy": "100%", "lictor-below-min": "failing"});
+        oak.administer("/v1/config", &json!({"Kind": "service-defaults", "Name": service, "Meta": meta}));
+    }
+    let ignored = ["serfHealth", "service:db", "_node_maintenance", lictor_catalog::HOST_SHUTDOWN];
+    let query = json!({"Name": "any", "Service": {"Service": "db", "IgnoreCheckIDs": ignored}});
+    oak.request(&oak.token("admin"), "POST", "/v1/query", &query.to_string());
+    oak.wait_for_name("alias.service.consul", &[&ash]);
+    fir.wait_for_name("any.query.consul", &[&ash]);
+    let session = oak.create_session(&ash, &["service:db", "service:alias"]);
+
+    // The holder of the session needs 30 s to stop.
+    ash.run(&["maint", "-shutdown"]).success();
+    watch_name(&[&oak, &ash, &fir], DB, &[], 30);
+    ash.run(&["reload"]).success();
+    watch_name(&[&oak, &fir], "any.query.consul", &[], 2);
+    assert!(oak.has_session(&session));
+    program.set_running(false);
+    assert_eq!(ash.stop(), Some(0));
+    assert!(!oak.has_session(&session));
+
+    watch_name(&[&oak, &fir], "web.service.consul", &[&oak, &fir], 70);
+    let explained = fir.run(&["explain", "web.service.consul"]).text();
+    assert!(explained.contains("its node ash has shut down") && explained.contains("2 of 3"), "{explained}");
+    let past = oak.run(&["explain", "-at", "30s", "web.service.consul"]).text();
+    assert!(past.starts_with("1 of 3") && past.contains("shut down"), "{past}");
+    let status: serde_json::Value =
+        serde_json::from_str(&oak.run(&["status", "-format=json"]).stdout).unwrap();
+    let services = status["ServiceHealth"]["Items"].as_array().unwrap();
+    assert!(
+        services.iter().any(|service| service["Name"] == "db" && service["Condition"] == "down"),
+        "{status}"
+    );
+    assert_eq!(status["LictorVerdict"], "healthy", "{status}");
+
+    boot(&mut ash);
+    sleep(1);
+    watch_name(&[&oak, &fir], "web.service.consul", &[&oak, &ash, &fir], 5);
+    watch_name(&[&oak, &fir], "alias.service.consul", &[], 1);
+    program.set_running(true);
+    sleep(1);
+    watch_name(&[&oak, &fir], "alias.service.consul", &[&ash], 1);
+}
+
+fn shutdown_without_servers_takes_at_most_5_seconds() {
+    let [oak, mut ash, fir] = server_and_clients();
+    ash.define(&json!({"name": "db"}));
+    fir.wait_for_name(DB, &[&ash]);
+    // After this restart, the agent has not cached the rights of its token.
+    ash.restart();
+    sleep(10);
+    links().cut_off(oak.address, &[ash.address, fir.address]);
+    sleep(20);
+
+    let start = now();
+    ash.run(&["maint", "-shutdown"]).success();
+    assert!(fir.resolve(DB).is_empty());
+    ash.stop();
+    assert!(now() - start <= 5000, "{} ms", now() - start);
+    watch_name(&[&fir], DB, &[], 60);
+}
+
+fn host_that_does_not_return_stays_a_problem_until_it_is_removed() {
+    let [mut oak, mut ash, mut fir] = server_and_clients();
+    ash.define(&json!({"name": "db"}));
+    shut_down(&mut ash);
+    fir.agent = None;
+    sleep(240);
+    assert!(!oak.run(&["status"]).stdout.contains("host_missing"));
+    sleep(80);
+    let assert_missing = |oak: &Site| {
+        let problems = oak.request(&oak.token("admin"), "GET", "/v1/operator/problems", "").1;
+        for text in ["has been shut down for more than 5 min (its services: db, web)", "has not responded"] {
+            assert!(problems.contains(text), "{problems}");
+        }
+        assert_eq!(oak.run(&["status", "-lictor-only"]).code, Some(1));
+        oak.wait_for_problem(&["host_missing", "ash", "fir"]);
+    };
+    assert_missing(&oak);
+    let metrics =
+        oak.request(&format!("{}&format=prometheus", oak.token("admin")), "GET", "/v1/agent/metrics", "").1;
+    assert!(metrics.contains("lictor_problems{kind=\"host_missing\"} 2"), "{metrics}");
+    let token = oak.token_with(r#"node_prefix "" { policy = "read" } service "web" { policy = "read" }"#);
+    let problems = oak.request(&token, "GET", "/v1/operator/problems", "").1;
+    assert!(problems.contains("shut down") && !problems.contains("db"), "{problems}");
+
+    // After this restart, gossip knows neither host.
+    oak.restart();
+    sleep(400);
+    assert_missing(&oak);
+    for name in ["ash", "fir"] {
+        oak.run(&["remove", name]).success();
+    }
+    oak.run(&["status"]).success();
+}
+
+fn host_without_a_server_is_a_problem_and_one_in_maintenance_a_note() {
+    let [oak, mut ash, fir] = server_and_clients();
+    ash.run(&["maint", "-enable"]).success();
+    shut_down(&mut ash);
+    links().blocked_ports.insert((fir.address.into(), 8300));
+    sleep(360);
+    oak.wait_for_problem(&["fir", "is alive, but"]);
+    links().heal();
+    let status = oak.run(&["status", "-lictor-only", "-wait", "1m"]).success();
+    assert!(status.contains("host_in_maintenance"), "{status}");
+
+    boot(&mut ash);
+    watch_name(&[&oak], "web.service.consul", &[&oak, &fir], 10);
+}
+
+fn ephemeral_host_and_explicit_setting_leave_as_before() {
+    let [oak, mut ash, fir] = server_and_clients();
+    let mut box_host = Site::joined("box", &[&oak.invite(&["-ephemeral"])]);
+    ash.folder.write("leave.hcl", "leave_on_terminate = true");
+    ash.restart();
+    sleep(10);
+    for site in [&mut ash, &mut box_host] {
+        assert!(site.run(&["maint", "-shutdown"]).success().contains("Nothing has changed"));
+        assert_eq!(site.stop(), Some(0));
+    }
+    fir.run(&["leave"]).success();
+    assert_eq!(oak.run(&["catalog", "nodes"]).success().lines().count(), 2);
+    sleep(320);
+    assert_eq!(oak.run(&["status"]).success().matches("host_left").count(), 2);
+}
+
+fn maint_waits_until_dns_shows_the_change() {
+    let [oak, ash, fir] = server_and_clients();
+    let mut program = Program::start();
+    ash.folder.write("ttl.hcl", r#"dns_config { service_ttl { "d*" = "7s" } }"#);
+    ash.define(&program.service("db", json!({})));
+    fir.wait_for_name(DB, &[&ash]);
+    let maint = |flag| ash.run(&["maint", flag, "-service", "db", "-wait", "-timeout", "3s"]);
+
+    let start = now();
+    maint("-enable").success();
+    assert!(fir.resolve(DB).is_empty() && now() - start > 7000);
+    program.set_running(false);
+    sleep(11);
+    let failed = maint("-disable");
+    assert!(!failed.is_success() && failed.stderr.contains("\"service:db\" is critical"), "{failed:?}");
+    program.set_running(true);
+    maint("-disable").success();
+    assert_eq!(fir.resolve(DB), addresses(&[&ash]));
+
+    drop(oak);
+    let failed = maint("-enable");
+    assert!(!failed.is_success() && failed.stderr.contains("DNS does not show it"), "{failed:?}");
+}
