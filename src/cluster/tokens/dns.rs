@@ -75,9 +75,14 @@ impl DnsToken {
         }
     }
 
-    /// Returns whether a rotation is about to replace a token.
-    pub(crate) fn is_outdated(&self, secret: &Secret) -> bool {
-        self.tokens.is_outdated(secret)
+    /// Returns whether a rotation explains the rejection of a token. It is about to replace the token, or has just created
+    /// it, so that another datacenter may not have copied it yet.
+    pub(crate) fn is_in_rotation(&self, secret: &Secret) -> bool {
+        let is_new = |raft: &Raft| {
+            let catalog = raft.catalog();
+            catalog.rotation().is_running() && catalog.token_by_secret(&secret.0).is_some()
+        };
+        self.tokens.is_outdated(secret) || self.tokens.is_rotated(secret) && self.raft.as_ref().is_some_and(is_new)
     }
 
     /// Logs that DNS responses lack something because of the token.

@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 
 use crate::{
     simulator::links::links,
-    site::{Site, addresses, servers, sleep, watch_name},
+    site::{Site, addresses, servers, sleep, watch_closely, watch_name},
     support::{
-        DEADLINE, Finished, Folder, Process, jwt::Issuer, run, run_with_input, system::thread, try_request,
+        DEADLINE, Finished, Folder, Process, jwt::Issuer, machine, run, run_with_input, system::thread, try_request,
         wait_for,
     },
 };
@@ -18,6 +18,7 @@ scenarios![
     privileged_tokens_and_auth_methods_end_unless_they_are_kept,
     hosts_that_were_off_catch_up_or_say_what_they_need,
     server_that_missed_a_rotation_keeps_answering_for_another_datacenter,
+    server_keeps_answering_for_a_datacenter_that_copies_the_new_tokens_late,
     stored_replicas_stay_valid_after_a_rotation,
     rotation_continues_after_the_loss_of_its_command_and_its_leader,
     holder_of_an_old_backup_gets_no_host_and_no_secret,
@@ -68,6 +69,19 @@ fn secrets(first: &Site, others: &[&Site]) -> Vec<String> {
         );
     }
     all
+}
+
+fn server_keeps_answering_for_a_datacenter_that_copies_the_new_tokens_late() {
+    let oak = Site::joined("oak", &[]);
+    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    oak.wait_for_name("web.service.dc2.consul.", &[&far]);
+    sleep(5);
+    machine(&far.address.to_string()).disk.set_slowness(1500);
+    let mut command = Process::start(&mut oak.command(&["rotate", "-yes"]));
+    while !command.has_ended() {
+        watch_closely(&oak, "web.service.dc2.consul.", &[&far], 1);
+    }
+    command.finish(DEADLINE).success();
 }
 
 fn rotation_replaces_all_secrets_without_a_pause() {
