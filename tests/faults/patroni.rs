@@ -1,4 +1,4 @@
-//! Runs the README of `examples/patroni`: a switchover of PostgreSQL directly after the death of lictor's leader.
+//! Runs the README of `examples/patroni`: a restart of the primary's agent, and a switchover directly after the death of lictor's leader.
 
 use std::{env, fs};
 
@@ -14,6 +14,9 @@ const CHECK_RIGHTS: &str = r#"
         echo "$right? $("$LICTOR" acl check -http-addr 127.0.6.4:8500 -token "$token" $right)"
     done
 "#;
+const PRINT_LOCK: &str = r#"
+    "$LICTOR" kv get -detailed -http-addr 127.0.6.5:8500 -token "$token" service/pg/leader | grep ^Session
+"#;
 
 #[test]
 fn dns_follows_a_switchover_after_the_leader_is_killed() {
@@ -22,7 +25,8 @@ fn dns_follows_a_switchover_after_the_leader_is_killed() {
     let (example, data) = (examples().join("patroni"), Folder::new());
     let readme = fs::read_to_string(example.join("README.md")).unwrap();
     let mut commands: Vec<&str> = readme.split("```").skip(1).step_by(2).collect();
-    commands.insert(1, CHECK_RIGHTS);
+    commands.insert(2, PRINT_LOCK);
+    commands.splice(1..1, [CHECK_RIGHTS, PRINT_LOCK]);
     Network::isolate(|_| {
         // PostgreSQL sees another user than root, and all processes end with the shell.
         let mut command = piped("unshare");
@@ -44,9 +48,11 @@ fn dns_follows_a_switchover_after_the_leader_is_killed() {
         let results = text.lines().filter(|line| line.starts_with(|first: char| first.is_ascii_digit()));
         assert_eq!(
             results.collect::<Vec<_>>(),
-            ["127.0.6.4", "127.0.6.5", "2"],
+            ["127.0.6.4", "127.0.6.4", "127.0.6.5", "2"],
             "two primaries, and both rows"
         );
+        let holders = Vec::from_iter(text.lines().filter(|line| line.starts_with("Session")));
+        assert_eq!(holders[0], holders[1], "the restart of the agent has ended Patroni's session");
         for decision in ["pg/leader? yes: policy for-patroni-pg", "other/leader? no", "service:write web? no"]
         {
             assert!(text.contains(decision), "{decision}");

@@ -59,6 +59,14 @@ impl Lab {
         });
     }
 
+    /// Works like [`Lab::run`], but these hosts get the CPU before other tests. Their clients have real timeouts.
+    pub fn run_first(test: impl FnOnce(&Lab) + Send) {
+        Lab::run(|lab| {
+            run(piped("renice").args(["-15", "-p", &nix::unistd::gettid().to_string()]));
+            test(lab);
+        });
+    }
+
     /// Starts a name server that gives every name below `example.com` this address, and knows no other names.
     pub fn name_server(&self, address: &str, answer: &str) -> Process {
         let mut command = dnsmasq();
@@ -127,9 +135,21 @@ impl Host<'_> {
         self.container = Some(Process::start(&mut command));
     }
 
-    /// Shuts the host down in order. Its interface loses its addresses, as in a real machine.
+    /// Shuts the host down in order.
     pub fn power_off(&mut self) {
         self.sh("systemctl poweroff --no-block");
+        self.wait_until_off();
+    }
+
+    /// Ends all processes without a last packet. The cable stays pulled.
+    pub fn lose_power(&mut self) {
+        self.set_link(false);
+        run(piped("kill").args(["-KILL", &self.systemd().unwrap()])).success();
+        self.wait_until_off();
+    }
+
+    /// Waits until the host is off. Its interface loses its addresses, as in a real machine.
+    pub fn wait_until_off(&mut self) {
         self.container.take().unwrap().exit_code();
         self.remove_cgroup();
         shell(&format!("ip -n host{0} addr flush dev eth0; ip -n host{0} link set eth0 down", self.number));
@@ -170,6 +190,11 @@ impl Host<'_> {
         wait_for(&format!("{expected:?} from `{line}` at {} ({:?})", self.name, self.kind), is_found, state);
     }
 
+    /// Returns the last lines of the journal, or nothing if the host is off.
+    pub fn journal(&self) -> String {
+        self.systemd().map(|_| self.sh("journalctl -n 300 -o short-unix").text()).unwrap_or_default()
+    }
+
     fn command(&self, words: &[&str]) -> Command {
         let process = wait_for("systemd", || self.systemd(), || self.container.as_ref().unwrap().log());
         let mut command = piped("nsenter");
@@ -201,7 +226,7 @@ impl Host<'_> {
         self.lab.folder.join(self.number.to_string())
     }
 
-    fn root(&self) -> PathBuf {
+    pub fn root(&self) -> PathBuf {
         self.folder().join("root")
     }
 

@@ -1,18 +1,15 @@
 //! The programs and the Debian packages that the hosts find in `/packages`.
 
-use std::{
-    fs,
-    path::Path,
-    process::Command,
-    sync::{Once, OnceLock},
-};
+use std::{fs, path::Path, process::Command, sync::Once};
 
 use crate::support::{
-    ARCHITECTURE, Folder, LICTOR, first_released_program, release_file, release_name, repository, run,
+    ARCHITECTURE, Folder, LICTOR, first_released_program, release_file, release_name, released_program,
+    repository, run,
 };
 
 const FOLDER: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/hosts");
 const RELEASED_COMMIT: &str = "4276c13d";
+const PREVIOUS_COMMIT: &str = "818bc475";
 
 /// Returns the folder with `lictor` and `lictor.deb`. The package also has the name that the manual uses.
 pub fn folder() -> &'static Path {
@@ -34,20 +31,28 @@ pub fn folder() -> &'static Path {
 
 /// Adds `released` and `released.deb`, with the scripts of that commit. Returns `false` if its program is missing.
 pub fn add_released() -> bool {
-    static IS_BUILT: OnceLock<bool> = OnceLock::new();
+    static IS_BUILT: Once = Once::new();
     let Some(program) = first_released_program() else { return false };
-    *IS_BUILT.get_or_init(|| {
-        let source = Folder::new();
-        let script = r#"git archive "$1" packaging examples/systemd Cargo.toml LICENSE-MIT | tar -x -C "$2""#;
-        run(Command::new("sh")
-            .args(["-ec", script, "sh", RELEASED_COMMIT])
-            .arg(&source)
-            .current_dir(repository()))
+    IS_BUILT.call_once(|| build_commit(RELEASED_COMMIT, &program, "released"));
+    true
+}
+
+/// Adds 0.2.0 as `previous.deb`. Returns `false` if its program is missing.
+pub fn add_previous() -> bool {
+    static IS_BUILT: Once = Once::new();
+    let Some(program) = released_program() else { return false };
+    IS_BUILT.call_once(|| build_commit(PREVIOUS_COMMIT, &program, "previous"));
+    true
+}
+
+fn build_commit(commit: &str, program: &Path, name: &str) {
+    let source = Folder::new();
+    let script = r#"git archive "$1" packaging examples Cargo.toml LICENSE-MIT | tar -x -C "$2""#;
+    run(Command::new("sh").args(["-ec", script, "sh", commit]).arg(&source).current_dir(repository()))
         .success();
-        fs::copy(source.join("examples/systemd/lictor.service"), folder().join("released.service")).unwrap();
-        build(&source, &program, "released");
-        true
-    })
+    fs::copy(source.join("examples/systemd/lictor.service"), folder().join(format!("{name}.service")))
+        .unwrap();
+    build(&source, program, name);
 }
 
 /// The package is not compressed, because that would take most of the time.
