@@ -82,7 +82,8 @@ impl DnsToken {
             let catalog = raft.catalog();
             catalog.rotation().is_running() && catalog.token_by_secret(&secret.0).is_some()
         };
-        self.tokens.is_outdated(secret) || self.tokens.is_rotated(secret) && self.raft.as_ref().is_some_and(is_new)
+        self.tokens.is_outdated(secret)
+            || self.tokens.is_rotated(secret) && self.raft.as_ref().is_some_and(is_new)
     }
 
     /// Logs that DNS responses lack something because of the token.

@@ -97,8 +97,10 @@ struct View {
 struct Instance {
     host: usize,
     undisturbed_since: Option<u64>,
-    /// Whether the data on the agent's disk may lack it. A replica is saved only every ten minutes.
+    /// Whether the data on the agent's disk may lack it.
     may_be_unsaved: bool,
+    /// Since when the agent can receive and save it.
+    savable_since: Option<u64>,
     /// Since when the servers can bring a change of the instance to the agent.
     connected_since: Option<u64>,
     /// Why it may be missing. `None` if the agent must answer with it.
@@ -270,6 +272,9 @@ impl Model {
 
         let is_connected = observer.is_connected && (!has_agent || facts.reach(host) == Reach::Full);
         follow(&mut instance.connected_since, now, is_connected);
+        let can_save = facts.hosts[at].is_well() && !facts.hosts[at].is_disk_full;
+        follow(&mut instance.savable_since, now, is_connected && can_save && disturbance.is_none());
+        instance.may_be_unsaved &= !has_lasted(instance.savable_since, now, LIMIT);
 
         let follows_leader = facts.hosts[at].responds && facts.reach(at) == Reach::Full;
         instance.may_lack_write |= has_agent && facts.reach(host) != Reach::None && !follows_leader;
@@ -361,6 +366,8 @@ impl Model {
                     (has_older_data, Exception::HasOlderData),
                     (instance.may_be_unsaved, Exception::OldStoredReplica),
                 ]));
+                instance.may_be_unsaved |= loses_replicas || has_older_data;
+                instance.savable_since = None;
                 instance.dead_excuse = Some(Exception::OldStoredReplica);
                 (instance.connected_since, instance.knowable_since, instance.is_gone) = (None, None, false);
                 if doubted.contains(&instance.host) {

@@ -50,6 +50,7 @@ mod status;
 mod supervision;
 mod templated_policies;
 mod too_few_healthy;
+mod verdicts;
 
 pub const ALL: &[&[crate::runner::Scenario]] = &[
     audit::SCENARIOS,
@@ -102,4 +103,5 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     supervision::SCENARIOS,
     templated_policies::SCENARIOS,
     too_few_healthy::SCENARIOS,
+    verdicts::SCENARIOS,
 ];

@@ -8,8 +8,8 @@ use crate::{
     simulator::links::links,
     site::{Site, addresses, servers, sleep, watch_closely, watch_name},
     support::{
-        DEADLINE, Finished, Folder, Process, jwt::Issuer, machine, run, run_with_input, system::thread, try_request,
-        wait_for,
+        DEADLINE, Finished, Folder, Process, jwt::Issuer, machine, run, run_with_input, system::thread,
+        try_request, wait_for,
     },
 };
 

@@ -64,7 +64,9 @@ impl Replica {
             };
             let fault = match fault {
                 // The host is still admitted, so the replica stays in use as during an outage.
-                Fault::Rejected(error, _) if self.0.token.is_in_rotation(&token) => Fault::Disconnected(error),
+                Fault::Rejected(error, _) if self.0.token.is_in_rotation(&token) => {
+                    Fault::Disconnected(error)
+                }
                 other => other,
             };
             self.0.state.send_modify(|state| state.server = None);

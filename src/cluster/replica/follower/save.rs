@@ -8,6 +8,11 @@ use super::{Replica, position};
 use crate::replica::file;
 use lictor_io::{atomic_file, mutex::lock, supervisor::Job, task::spawn_blocking};
 
+/// Shortest pause between two writes of a replica that has changed.
+const SAVE_PAUSE_MIN: Duration = Duration::from_secs(3);
+/// The pause is one second for each this many bytes of the replica in memory, so that the load on the disk is bounded.
+const SAVED_BYTES_PER_SEC: u64 = 100_000;
+/// Longest pause between two writes of a replica that has changed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// Pause after the replica could not be stored.
 const SAVE_RETRY: Duration = Duration::from_secs(15);
@@ -38,17 +43,38 @@ impl Replica {
         *lock(&self.0.saved) = saved;
     }
 
-    /// Stores the first replica soon, and later ones every ten minutes and when no server can be reached.
+    /// Stores the first replica soon, and later ones after a change and when no server can be reached.
     pub(super) async fn save_regularly(&self, job: &Job) {
         let mut state = self.state();
         loop {
             // `self` owns the sender, so this cannot fail.
             drop(state.wait_for(|state| state.server.is_some()).await);
             sleep(SETTLE_WAIT).await;
-            self.save_until_done(job).await;
-            let disconnected = state.wait_for(|state| state.server.is_none());
-            drop(timeout(SAVE_INTERVAL.mul_f64(0.9 + fastrand::f64() / 5.0), disconnected).await);
-            self.save_until_done(job).await;
+            loop {
+                let index = self.data().received.index();
+                let generation = self.generation();
+                let is_followed = state.borrow().server.is_some();
+                self.save_until_done(job).await;
+                if !is_followed {
+                    break;
+                }
+                tokio::select! {
+                    _ = state.wait_for(|state| state.server.is_none()) => {}
+                    _ = timeout(SAVE_INTERVAL, self.wait_for_new_rows(index, generation)) => {}
+                }
+            }
+        }
+    }
+
+    /// Pauses, and then waits until a row has changed. A new index alone does not count, because each write of a key has one.
+    async fn wait_for_new_rows(&self, index: u64, generation: u64) {
+        let mut state = self.state();
+        let pause = SAVE_PAUSE_MIN.max(Duration::from_secs(state.borrow().bytes / SAVED_BYTES_PER_SEC));
+        sleep(pause).await;
+        while self.generation() == generation && self.changed_rows(index).is_some_and(|rows| rows.is_empty())
+        {
+            // `self` owns the sender, so this cannot fail.
+            drop(state.changed().await);
         }
     }
 
