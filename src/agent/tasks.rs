@@ -265,8 +265,7 @@ impl Shared {
                     tasks,
                     stop,
                 );
-                let (server, tokens) = (server.clone(), self.cluster.tokens().clone());
-                (permitted, Some(Arc::new(forward::TokenCatalogs { server, tokens }) as _))
+                (permitted, Some(Arc::new(forward::TokenCatalogs { server: server.clone() }) as _))
             }
             // The replica of a client agent has only what its token may read.
             None => (self.cluster.published(), None),

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use lictor_api::http::Pending;
 use lictor_catalog::Secret;
-use lictor_cluster::{AgentTokens, Cluster, Server};
+use lictor_cluster::{Cluster, Server};
 use lictor_dns::{self as dns, ForwardError, ForwardedQuery, ForwardedResponse};
 use lictor_rpc as rpc;
 use lictor_rpc::{CallError, DnsRequest, DnsResponse, Failure};
@@ -27,6 +27,7 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(3);
 impl dns::Forwarder for DnsForward {
     fn ask(&self, mut query: ForwardedQuery) -> Pending<'static, Result<ForwardedResponse, ForwardError>> {
         let token = query.token.take().unwrap_or_else(|| self.cluster.tokens().dns());
+        self.cluster.known_datacenters().query_forwarded();
         Box::pin(ask_own_server(Some(self.cluster.rpc().clone()), query, token))
     }
 }
@@ -88,7 +89,6 @@ impl DatacenterForward {
 /// Finds what the tokens of other agents and of prepared queries may read on this server.
 pub struct TokenCatalogs {
     pub server: Arc<Server>,
-    pub tokens: AgentTokens,
 }
 
 impl dns::TokenCatalogs for TokenCatalogs {
@@ -104,7 +104,7 @@ impl dns::TokenCatalogs for TokenCatalogs {
     }
 
     fn is_own(&self, token: &Secret) -> bool {
-        self.tokens.dns() == *token
+        self.server.fits_replicas(token)
     }
 }
 

@@ -179,6 +179,15 @@ impl Datacenters {
         self.changes.subscribe()
     }
 
+    /// Notes that this client agent has forwarded a query. If that was for another datacenter, its replica starts at once.
+    pub fn query_forwarded(&self) {
+        let needs_replica =
+            |other: &Arc<Datacenter>| other.queries.get() > 0 && other.replica.load().is_none();
+        if self.known.load().values().any(needs_replica) {
+            self.forwarded.notify_one();
+        }
+    }
+
     /// Returns once a query was forwarded to a datacenter of which there is no replica.
     pub(super) async fn forwarded(&self) {
         self.forwarded.notified().await;
@@ -221,8 +230,7 @@ impl Datacenters {
     /// # Errors
     /// If there is no such datacenter.
     pub(crate) fn feed_replica(self: &Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
-        let datacenter = self.known.load().get(&request.datacenter).cloned();
-        let datacenter = datacenter.ok_or_else(|| Failure::Other(DatacenterError::Unknown.to_string()))?;
+        let datacenter = self.find(&request.datacenter).map_err(|error| Failure::Other(error.to_string()))?;
         let datacenters = self.clone();
         datacenter.requests.add(1);
         datacenter.forwarded.notify_one();
@@ -323,7 +331,7 @@ impl Datacenters {
     /// # Errors
     /// If there is no such datacenter, or if it has no server that is alive.
     pub fn get(&self, name: &str) -> Result<Arc<Datacenter>, DatacenterError> {
-        let datacenter = self.known.load().get(name).cloned().ok_or(DatacenterError::Unknown)?;
+        let datacenter = self.find(name)?;
         match datacenter.is_reachable.load(Ordering::Acquire) {
             true => Ok(datacenter),
             false => {
@@ -331,6 +339,11 @@ impl Datacenters {
                 Err(DatacenterError::Unreachable)
             }
         }
+    }
+
+    /// Returns a datacenter by its name, also if it cannot be reached.
+    pub(crate) fn find(&self, name: &str) -> Result<Arc<Datacenter>, DatacenterError> {
+        self.known.load().get(name).cloned().ok_or(DatacenterError::Unknown)
     }
 
     /// Returns the failures of the datacenters that this server cannot reach, and of which it has no usable replica.

@@ -1,6 +1,5 @@
-//! Replicas of other datacenters, from which queries are answered, also while a datacenter cannot be reached. On a
-//! server, the first query for a datacenter starts its replica. A client agent forwards such queries to its servers. If
-//! there are many, it receives a replica from them.
+//! Replicas of other datacenters, from which queries are answered, also while a datacenter cannot be reached. The
+//! first query for a datacenter starts its replica. A client agent receives it from its own servers.
 //!
 //! The folder `datacenters` has the replicas (`NAME.snapshot`), and the names of all known datacenters (`names.json`).
 
@@ -66,8 +65,6 @@ struct Running {
 
 /// Interval at which the usage and the size of all replicas are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// A client agent has a replica of a datacenter if it receives more queries than this for it.
-const CLIENT_QUERIES_PER_SEC: f64 = 1.0;
 /// Interval at which this server asks the others to keep replicas of the datacenters in use. It is shorter than the
 /// time after which they drop an unused replica. A server that has just joined gets its replicas within this interval.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(300);
@@ -87,14 +84,13 @@ impl DatacenterReplicas {
         bytes_max: u64,
         folder: Option<PathBuf>,
     ) -> Self {
-        let queries_per_sec = if own.is_some() { CLIENT_QUERIES_PER_SEC } else { 0.0 };
         let mut replicas = DatacenterReplicas {
             datacenters,
             own,
             rpc,
             token,
             announced: BTreeMap::new(),
-            selection: Selection::new(bytes_max, queries_per_sec),
+            selection: Selection::new(bytes_max),
             bytes_max,
             folder: folder.map(|folder| folder.join("datacenters")),
             running: BTreeMap::new(),

@@ -10,8 +10,6 @@ use lictor_catalog::Text;
 pub struct Selection {
     /// Maximum size of all replicas together. Beyond it, the least used one is dropped.
     bytes_max: u64,
-    /// A replica is started if there are more queries per second than this.
-    queries_per_sec: f64,
     usage: BTreeMap<Text, Usage>,
 }
 
@@ -39,7 +37,7 @@ struct Usage {
     /// Time before which no replica is started, because there was no space for it.
     refused_until: Option<Instant>,
     judged: Instant,
-    /// Whether there were enough queries for a replica since it was judged before.
+    /// Whether there was a query since it was judged before.
     is_busy: bool,
 }
 
@@ -51,8 +49,8 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(3600);
 const HALF_LIFE: Duration = Duration::from_secs(600);
 
 impl Selection {
-    pub fn new(bytes_max: u64, queries_per_sec: f64) -> Self {
-        Selection { bytes_max, queries_per_sec, usage: BTreeMap::new() }
+    pub fn new(bytes_max: u64) -> Self {
+        Selection { bytes_max, usage: BTreeMap::new() }
     }
 
     /// Returns which replicas must be started and dropped. `observed` has all other datacenters that are known. A
@@ -72,7 +70,7 @@ impl Selection {
             // The count starts again at 0 if a datacenter is removed and added.
             let queries = it.queries.saturating_sub(usage.queries);
             usage.recent = usage.recent * 0.5f64.powf(halves) + queries as f64;
-            usage.is_busy = queries as f64 > self.queries_per_sec * (now - usage.judged).as_secs_f64();
+            usage.is_busy = queries > 0;
             (usage.queries, usage.judged) = (it.queries, now);
             if queries > 0 {
                 usage.last_query = now;
@@ -128,7 +126,7 @@ mod tests {
 
     #[test]
     fn first_query_starts_a_replica_and_an_hour_without_queries_ends_it() {
-        let (mut selection, mut now) = (Selection::new(100, 0.0), Instant::now());
+        let (mut selection, mut now) = (Selection::new(100), Instant::now());
         assert_eq!(selection.judge(&[observed("south", 0, None), observed("east", 0, None)], now), []);
         now += Duration::from_secs(5);
         let actions = selection.judge(&[observed("south", 1, None), observed("east", 0, None)], now);
@@ -146,7 +144,7 @@ mod tests {
 
     #[test]
     fn least_used_replica_is_dropped_if_all_are_too_large() {
-        let (mut selection, mut now) = (Selection::new(100, 0.0), Instant::now());
+        let (mut selection, mut now) = (Selection::new(100), Instant::now());
         let many = |south, east, west| {
             [
                 observed("south", south, Some(40)),
@@ -165,26 +163,14 @@ mod tests {
 
     #[test]
     fn stored_replica_is_kept_for_an_hour() {
-        let (mut selection, now) = (Selection::new(100, 0.0), Instant::now());
+        let (mut selection, now) = (Selection::new(100), Instant::now());
         assert_eq!(selection.judge(&[observed("south", 0, Some(10))], now), []);
         assert_eq!(selection.judge(&[observed("south", 0, Some(10))], now + UNUSED_MAX), [drop("south")]);
     }
 
     #[test]
-    fn few_queries_per_second_start_no_replica() {
-        let (mut selection, start) = (Selection::new(100, 1.0), Instant::now());
-        assert_eq!(selection.judge(&[observed("south", 0, None)], start), []);
-        let [second, third] = [10, 20].map(|secs| start + Duration::from_secs(secs));
-        assert_eq!(selection.judge(&[observed("south", 10, None)], second), []);
-        assert_eq!(
-            selection.judge(&[observed("south", 21, None)], third),
-            [super::Action::Start("south".into())]
-        );
-    }
-
-    #[test]
     fn limit_of_zero_turns_replicas_off() {
-        let (mut selection, now) = (Selection::new(0, 0.0), Instant::now());
+        let (mut selection, now) = (Selection::new(0), Instant::now());
         assert_eq!(selection.judge(&[observed("south", 9, None)], now), []);
     }
 }

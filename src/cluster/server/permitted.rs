@@ -3,6 +3,7 @@
 
 use std::{
     collections::BTreeSet,
+    future::ready,
     mem::replace,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -14,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Server;
 use crate::{
+    datacenters::known::Datacenter,
     replica::{
         Source,
         permitted_catalogs::{PermittedCatalogs, Readable, TooManyParts},
@@ -115,21 +117,42 @@ impl Server {
         Ok(Box::pin(parts.take_until(Box::pin(change))))
     }
 
-    /// Sends the replica of another datacenter to a client agent. The client agent must have the same token for DNS as
-    /// this server, because the replica contains what that token may read.
+    /// Sends the replica of another datacenter to a client agent, for as long as its token may use that replica.
     ///
     /// # Errors
-    /// If the client agent has another token, or if there is no such datacenter.
-    fn feed_from_elsewhere(&self, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
-        let own = DnsToken::new(self.tokens.agent_tokens().clone(), true);
-        if own.get() != request.token {
-            let reason =
-                "the servers use another token for DNS, so they cannot send replicas of other datacenters";
+    /// If it may not, or if there is no such datacenter.
+    fn feed_from_elsewhere(self: &Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
+        let datacenter =
+            self.datacenters.find(&request.datacenter).map_err(|error| Failure::Other(error.to_string()))?;
+        let token = request.token.clone();
+        if !self.fits_replica(&token, &datacenter).map_err(|error| self.token_failure(error))? {
+            let reason = "the servers' token for DNS has other rights in that datacenter, so they cannot send their replica";
             return Err(Failure::Forbidden(reason.into()));
         }
-        let token = request.token.clone();
-        let parts = self.datacenters.feed_replica(request)?;
-        Ok(Box::pin(parts.take_until(Box::pin(async move { own.changed(&token).await }))))
+        let server = self.clone();
+        let still_fits = move |_: &ReplicaPart| ready(server.fits_replica(&token, &datacenter) == Ok(true));
+        Ok(Box::pin(self.datacenters.feed_replica(request)?.take_while(still_fits)))
+    }
+
+    /// Returns whether this server's replicas of other datacenters may answer the queries of a token.
+    pub fn fits_replicas(&self, token: &Secret) -> bool {
+        self.datacenters
+            .by_distance()
+            .iter()
+            .all(|datacenter| self.fits_replica(token, datacenter) == Ok(true))
+    }
+
+    /// Returns whether the replica of another datacenter has exactly what a token may read there, or will have that.
+    fn fits_replica(&self, token: &Secret, datacenter: &Datacenter) -> Result<bool, TokenError> {
+        let own = self.tokens.agent_tokens().dns();
+        let Some(acls) = self.tokens.acls().filter(|_| own != *token) else { return Ok(true) };
+        let catalog = self.raft.catalog();
+        let scope_of = |token| acls.scope_in(datacenter.name(), &catalog, token);
+        let of_replica = match datacenter.replica().filter(|replica| replica.published().load().is_some()) {
+            Some(replica) => Some(Source::scope(&*replica)),
+            None => scope_of(&own).ok(),
+        };
+        Ok(of_replica == Some(scope_of(token)?))
     }
 
     /// Returns the catalog with what the owner of a token may read, for a single query.

@@ -1,17 +1,20 @@
 //! Access control on an agent: its settings, and what tokens may do.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use super::{
     cache::{LookupError, Reuse},
+    dns::valid_elsewhere,
     remote::{RemoteToken, RemoteTokens, Settings},
 };
 use crate::{clock::unix_nanos, datacenters::known::Datacenters};
 use lictor_catalog::{
-    AclRefusal, Authorization, Authorizers, Catalog, Secret, Text, Token, TokenError, acl::DefaultPolicy,
+    AclRefusal, Authorization, Authorizers, Catalog, ReadScope, Secret, Text, Token, TokenError,
+    acl::DefaultPolicy,
 };
 use lictor_io::mutex::lock;
 use lictor_rpc as rpc;
@@ -71,6 +74,8 @@ pub struct Acls {
     settings: AclSettings,
     datacenter: Text,
     authorizers: Mutex<Authorizers>,
+    /// The rules as they apply in other datacenters, by their names.
+    elsewhere: Mutex<BTreeMap<Text, Authorizers>>,
     /// Tokens that only other agents have. `None` if the catalog of this agent has all of them.
     remote: Option<Arc<RemoteTokens>>,
 }
@@ -123,7 +128,7 @@ impl Acls {
             }))
         });
         let authorizers = Mutex::new(Authorizers::new(datacenter.clone(), settings.default_policy));
-        Acls { settings, datacenter, authorizers, remote }
+        Acls { settings, datacenter, authorizers, elsewhere: Mutex::default(), remote }
     }
 
     pub fn settings(&self) -> &AclSettings {
@@ -158,6 +163,23 @@ impl Acls {
         let token = self.find(catalog, secret)?;
         let mut authorizers = lock(&self.authorizers);
         authorizers.authorize_token(catalog, token)
+    }
+
+    /// Returns what the rules of a token let it read in another datacenter. A default policy there may allow more.
+    ///
+    /// # Errors
+    /// If the catalog has no valid token with this secret.
+    pub(crate) fn scope_in(
+        &self,
+        datacenter: &Text,
+        catalog: &Catalog,
+        secret: &Secret,
+    ) -> Result<ReadScope, TokenError> {
+        let token = self.find(catalog, &valid_elsewhere(catalog, secret.clone()))?;
+        let mut elsewhere = lock(&self.elsewhere);
+        let create = || Authorizers::new(datacenter.clone(), DefaultPolicy::Deny);
+        let authorizers = elsewhere.entry(datacenter.clone()).or_insert_with(create);
+        Ok(authorizers.authorize_token(catalog, token)?.read_scope())
     }
 
     /// Returns the valid token with this secret in a catalog.

@@ -84,7 +84,7 @@ pub trait TokenCatalogs: Send + Sync + 'static {
     /// Returns the catalog with what the owner of a token may read. `None` if another server may know the token.
     fn find(&self, token: Secret) -> PendingCatalog;
 
-    /// Returns whether this is the token for DNS of this agent.
+    /// Returns whether a token may read the same in other datacenters as the token for DNS of this agent.
     fn is_own(&self, token: &Secret) -> bool;
 }
 

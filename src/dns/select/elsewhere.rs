@@ -177,6 +177,11 @@ impl Responder {
         let (mut otherwise, query) = (mem::take(out), failover.query.clone());
         let is_client_agent = self.forwarding == Forwarding::All;
         let ask_server = Progress::Deferred(WaitsFor::Catalog { datacenter: None, zone_at, answers_max });
+        if is_client_agent {
+            // A server may answer from any of them. This agent needs their replicas for the time without servers.
+            let others = failover.datacenters.iter().filter_map(|name| view.datacenters.get(name));
+            others.for_each(|other| other.queries.add(1));
+        }
         if is_client_agent && query.is_some() {
             // Only servers know the distances to the other datacenters.
             return ask_server;

@@ -26,6 +26,9 @@ fn run_invited(sizes: &[Size], test: impl FnOnce(&mut World) + Send) {
         host.config = r#"ports { grpc = 8502 }
             lictor { dns { failover = ["dc2"] } }"#
             .into();
+        if !host.is_server {
+            host.config = host.config.replace("lictor {", "lictor {\n replica { others_bytes_max = 0 }\n");
+        }
     };
     World::run_from(sizes, prepare, invited::set_up, test);
 }
@@ -66,7 +69,7 @@ fn wait_for_output(world: &mut World, at: usize, words: &[&str], text: &str) {
     });
 }
 
-/// The client agent has its own token, so it gets no replica of the other datacenter.
+/// The client agent keeps no replica of the other datacenter.
 fn client_agent_adds_another_datacenter_and_then_failing_instances() {
     run_invited(&[(1, 1), (1, 0)], |world| {
         let (client, south, here) = (1, 2, [0, 1]);

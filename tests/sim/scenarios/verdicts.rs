@@ -3,13 +3,29 @@
 use serde_json::json;
 
 use crate::{
+    api::Api,
     site::{Site, sleep, watch_name},
     support::machine,
 };
 
-scenarios![replica_has_the_last_seconds_after_a_power_failure];
+scenarios![
+    replica_has_the_last_seconds_after_a_power_failure,
+    client_agent_answers_for_another_datacenter_without_either_servers,
+    token_with_fewer_rights_gets_nothing_from_the_replicas_of_the_servers
+];
 
+const DB_IN_DC2: &str = "db.service.dc2.consul";
 const DB: &str = "db.service.consul";
+
+/// Returns a server and a client agent, and a server in `dc2` that has an instance of `db`.
+fn two_datacenters() -> [Site; 3] {
+    let oak = Site::joined("oak", &[]);
+    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    far.define(&json!({"name": "db"}));
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    sleep(10);
+    [oak, ash, far]
+}
 
 fn replica_has_the_last_seconds_after_a_power_failure() {
     let mut oak = Site::joined("oak", &[]);
@@ -29,4 +45,56 @@ fn replica_has_the_last_seconds_after_a_power_failure() {
     }
     ash.restart();
     watch_name(&[&ash], DB, &[&oak], 5);
+}
+
+fn client_agent_answers_for_another_datacenter_without_either_servers() {
+    let [mut oak, mut ash, mut far] = two_datacenters();
+    let fir = Site::joined("fir", &[&oak.invite(&[])]);
+    ash.folder.write("failover.hcl", r#"lictor { dns { failover = ["dc2"] } }"#);
+    ash.define(&json!({"name": "alias", "address": DB_IN_DC2}));
+    sleep(5);
+    watch_name(&[&ash], DB_IN_DC2, &[&far], 1);
+
+    // The second client agent was never asked for that datacenter.
+    far.agent = None;
+    sleep(60);
+    watch_name(&[&fir], "web.service.dc2.consul", &[&far], 1);
+    oak.agent = None;
+    sleep(10);
+    ash.restart();
+    for (site, name) in [(&fir, DB_IN_DC2), (&ash, DB_IN_DC2), (&ash, DB), (&ash, "alias.service.consul")] {
+        let answer = Api(site.address).resolve(name).unwrap();
+        assert!(
+            answer.is_stale && answer.addresses == [far.address].into(),
+            "{name} at {}: {answer:?}",
+            site.name
+        );
+    }
+}
+
+fn token_with_fewer_rights_gets_nothing_from_the_replicas_of_the_servers() {
+    let [oak, ash, mut far] = two_datacenters();
+    let rules = ["node", "service", "query"]
+        .map(|kind| format!("{kind}_prefix \"\" {{ policy = \"read\" }}"))
+        .join("\n");
+    let mut policy = oak.administer("/v1/acl/policy", &json!({"Name": "all", "Rules": rules}));
+    let use_token = |is_local: bool| {
+        let token =
+            oak.administer("/v1/acl/token", &json!({"Policies": [{"Name": "all"}], "Local": is_local}));
+        ash.folder.write("token.json", &json!({"acl": {"tokens": {"dns": token["SecretID"]}}}).to_string());
+        ash.run(&["reload"]).success();
+    };
+    oak.wait_for_name(DB_IN_DC2, &[&far]);
+    use_token(true);
+    watch_name(&[&ash], DB_IN_DC2, &[], 15);
+    use_token(false);
+    sleep(5);
+    far.agent = None;
+    watch_name(&[&ash], DB_IN_DC2, &[&far], 15);
+
+    policy["Datacenters"] = json!(["dc1"]);
+    oak.administer(&format!("/v1/acl/policy/{}", policy["ID"].as_str().unwrap()), &policy);
+    sleep(10);
+    watch_name(&[&ash], DB_IN_DC2, &[], 15);
+    watch_name(&[&oak], DB_IN_DC2, &[&far], 1);
 }
