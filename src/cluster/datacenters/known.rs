@@ -494,8 +494,13 @@ impl Datacenter {
             let request = request.clone();
             Box::pin(async move { rpc.dns(&request, DNS_TIMEOUT).await })
         };
-        if self.replica.load().is_none() {
-            self.forwarded.notify_one();
+        match self.replica().map(|replica| replica.interruption()) {
+            None => self.forwarded.notify_one(),
+            // The replica keeps trying, so it notices the return of the servers. No query needs to wait for that.
+            Some(Some(error)) if is_without_contact(&error) && lock(&self.failed).is_some() => {
+                return Err(error);
+            }
+            Some(_) => {}
         }
         timeout(DNS_TIMEOUT, self.read(attempt)).await.unwrap_or_else(|_| {
             *lock(&self.failed) = Some(Instant::now());

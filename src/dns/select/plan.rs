@@ -150,6 +150,12 @@ impl<'a> Plan<'a> {
 }
 
 impl Group<'_> {
+    /// Returns this group if its healthy instances may be dead by now. An unreachable one takes its place.
+    pub fn take_outdated(&mut self) -> Option<Self> {
+        let unreachable = Group { place: Place::Unreachable, counts: [0; 4], ..*self };
+        (self.is_stale && self.counts[0] > 0).then(|| std::mem::replace(self, unreachable))
+    }
+
     /// Returns the context for the instances of this group. `None` if this agent has no catalog with them.
     pub fn context<'c>(&'c self, of_name: &AnswerContext<'c>) -> Option<AnswerContext<'c>> {
         let context = AnswerContext { target: self.source.target, ..*of_name };

@@ -2,6 +2,7 @@
 //!
 //! The name's own instances are those of its target, here and in `lictor-datacenters`. While too few of them are healthy,
 //! the healthy ones of each failover target are added, then the own failing ones, and then those on failed hosts.
+//! The last known instances of a datacenter that does not respond are added only if the failover is not enough.
 
 use super::{
     Rules,
@@ -73,7 +74,8 @@ impl<'a> Planner<'a> {
         let (own, failover) = self.sources(split);
         let has_failing = self.policy.allows_failing;
         let own = Vec::from_iter(own.into_iter().map(|source| self.group(source, has_failing)));
-        let own = own.into_iter().collect::<Option<_>>()?;
+        let mut own: Vec<Group> = own.into_iter().collect::<Option<_>>()?;
+        let outdated = Vec::from_iter(own.iter_mut().skip(1).filter_map(Group::take_outdated));
         let mut plan =
             Plan { split, own, failover: Vec::new(), supply: Supply::Enough, worst: Standing::Healthy };
         plan.supply = self.supply(&plan);
@@ -98,6 +100,8 @@ impl<'a> Planner<'a> {
             let has_failed_hosts = lacks_more && !self.context.is_former;
             plan.worst = if has_failed_hosts { Standing::OnFailedHost } else { Standing::Failing };
         }
+        // They may all be dead, so they replace no other instance.
+        plan.failover.extend(outdated);
         Some(plan)
     }
 

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use crate::{
     api::Api,
+    simulator::{links::links, now},
     site::{Site, sleep, watch_name},
     support::machine,
 };
@@ -11,7 +12,9 @@ use crate::{
 scenarios![
     replica_has_the_last_seconds_after_a_power_failure,
     client_agent_answers_for_another_datacenter_without_either_servers,
-    token_with_fewer_rights_gets_nothing_from_the_replicas_of_the_servers
+    token_with_fewer_rights_gets_nothing_from_the_replicas_of_the_servers,
+    instances_of_a_dead_datacenter_are_only_a_last_choice,
+    queries_stop_waiting_for_a_datacenter_that_was_never_reached
 ];
 
 const DB_IN_DC2: &str = "db.service.dc2.consul";
@@ -97,4 +100,50 @@ fn token_with_fewer_rights_gets_nothing_from_the_replicas_of_the_servers() {
     sleep(10);
     watch_name(&[&ash], DB_IN_DC2, &[], 15);
     watch_name(&[&oak], DB_IN_DC2, &[&far], 1);
+}
+
+fn give_db_one_name(server: &Site) {
+    let meta = json!({"lictor-datacenters": "dc1,dc2"});
+    server.administer("/v1/config", &json!({"Kind": "service-defaults", "Name": "db", "Meta": meta}));
+    server.define(&json!({"name": "db"}));
+}
+
+fn instances_of_a_dead_datacenter_are_only_a_last_choice() {
+    let [oak, ash, far] = two_datacenters();
+    give_db_one_name(&oak);
+    ash.wait_for_name(DB, &[&oak, &far]);
+    sleep(1);
+    links().cut_off(far.address, &[oak.address]);
+    sleep(15);
+    watch_name(&[&oak, &ash], DB, &[&oak], 90);
+    assert!(Api(ash.address).resolve(DB).unwrap().is_stale);
+    assert!(ash.run(&["explain", DB]).text().contains("dc2, which does not respond"));
+
+    oak.run(&["maint", "-enable", "-service=db", "-wait"]).success();
+    watch_name(&[&oak, &ash], DB, &[&far], 5);
+    oak.run(&["maint", "-disable", "-service=db"]).success();
+
+    let meta =
+        json!({"lictor-datacenters": "dc1,dc2", "lictor-min-healthy": "100%", "lictor-below-min": "failing"});
+    oak.administer("/v1/config", &json!({"Kind": "service-defaults", "Name": "db", "Meta": meta}));
+    ash.define(&json!({"name": "db", "check": {"ttl": "1h"}}));
+    sleep(70);
+    watch_name(&[&oak, &ash], DB, &[&oak, &ash, &far], 1);
+    give_db_one_name(&oak);
+    ash.wait_for_name(DB, &[&oak]);
+    links().heal();
+    ash.wait_for_name(DB, &[&oak, &far]);
+}
+
+fn queries_stop_waiting_for_a_datacenter_that_was_never_reached() {
+    let [oak, ash, far] = two_datacenters();
+    links().blocked_ports.insert((far.address.into(), 8300));
+    give_db_one_name(&oak);
+    ash.wait_for_name(DB, &[&oak]);
+    sleep(20);
+    let start = now();
+    watch_name(&[&oak, &ash], DB, &[&oak], 30);
+    assert!(now() - start < 36_000, "{} ms", now() - start);
+    links().heal();
+    ash.wait_for_name(DB, &[&oak, &far]);
 }
