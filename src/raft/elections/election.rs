@@ -32,7 +32,7 @@ use tokio::time::Instant;
 
 use self::leading::Leading;
 pub use self::{timing::Timing, voters::Voters};
-use super::progress::Standby;
+use super::progress::{StallHandovers, Standby};
 use crate::ServerId;
 use lictor_io::backoff::Backoff;
 
@@ -124,6 +124,7 @@ pub struct Election {
     predecessor: Option<(ServerId, u64)>,
     leading: Leading,
     pub standby: Standby,
+    stall_handovers: StallHandovers,
     counts: ElectionCounts,
 }
 
@@ -177,6 +178,7 @@ impl Election {
             predecessor: None,
             leading: Leading::default(),
             standby: Standby::default(),
+            stall_handovers: StallHandovers::default(),
             counts: ElectionCounts::default(),
         }
     }

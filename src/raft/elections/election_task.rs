@@ -234,18 +234,30 @@ impl ElectionTask {
     /// Looks for signs that this leader cannot commit, and runs a trial if there are any.
     async fn check_progress(&self, term: u64) {
         let start = Instant::now();
+        let applied = self.consensus.data_metrics().borrow().last_applied.map(|applied| applied.index);
         let seen = Observation {
             last: self.log.last().map(|last| last.index),
-            applied: self.consensus.data_metrics().borrow().last_applied.map(|applied| applied.index),
+            applied,
+            is_next_committed: self.has_majority_after(applied, term),
             writing_for: self.log.activity().writing_for(),
             lacks_descriptors: !has_free_descriptor(),
         };
         let needs_trial =
-            self.network.election().progress(term).is_some_and(|progress| progress.needs_trial(seen));
+            self.network.election().progress(term).is_some_and(|progress| progress.needs_trial(seen, start));
         let result = if needs_trial { self.trial(LEADER_TRIAL_WAIT).await } else { Ok(()) };
         if let Some(progress) = self.network.election().progress(term) {
             progress.check_ended(result, start, Instant::now());
         }
+    }
+
+    /// Returns whether a majority has confirmed an entry after this log index.
+    fn has_majority_after(&self, index: Option<u64>, term: u64) -> bool {
+        let own = self.network.id();
+        let Electorate { voters, peers } = self.electorate();
+        let confirmed = |server| self.network.confirmed_by(server, Vote::new_committed(term, own));
+        let has_entry =
+            |server: &ServerId| *server == own || confirmed(*server).map(|last| last.index) > index;
+        voters.is_majority(&Vec::from_iter(peers.into_keys().filter(has_entry)))
     }
 
     async fn trial(&self, limit: Duration) -> Result<(), Obstacle> {

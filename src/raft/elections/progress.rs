@@ -13,10 +13,14 @@
 //! ```
 //!
 //! So a leader stays if it is only busy with a large entry, or if the others are no better.
+//!
+//! A trial cannot find every cause. So it also counts as failed once no entry has reached a majority for `STALL_WAIT`.
 
 use std::{mem::take, time::Duration};
 
 use tokio::time::Instant;
+
+use lictor_io::backoff::Backoff;
 
 /// Time for which the trials of a leader may fail. After that, another server replaces it if that one can commit.
 pub const LEADER_TRIAL_WAIT: Duration = Duration::from_secs(5);
@@ -31,6 +35,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PROBLEM_WAIT: Duration = Duration::from_secs(15);
 /// Shortest time between two attempts of a leader to let another server be elected.
 const STEP_ASIDE_INTERVAL: Duration = Duration::from_secs(20);
+/// Time for which entries may wait while none is committed. The leader then hands over, whatever the cause is.
+const STALL_WAIT: Duration = Duration::from_secs(10);
+/// Pauses between such handovers of one server. It stalls again and again if its successors do no better.
+const STALL_PAUSES: Backoff = Backoff::doubling(Duration::from_secs(60), Duration::from_secs(600));
+/// Time without such a handover after which the pauses start again with the shortest one.
+const STALL_MEMORY: Duration = Duration::from_secs(1800);
 
 /// Why a trial has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,6 +51,8 @@ pub enum Obstacle {
     Disk,
     #[error("most servers have slow or full disks, or do not receive its large packets")]
     Majority,
+    #[error("its entries reach no majority; check that it can open connections to port 8300 of the others")]
+    Stalled,
 }
 
 /// What a leader sees in one check.
@@ -50,6 +62,8 @@ pub struct Observation {
     pub last: Option<u64>,
     /// Log index of the last applied entry.
     pub applied: Option<u64>,
+    /// Whether a majority has the entry after that one, so that only applying it takes time.
+    pub is_next_committed: bool,
     /// How long the current write to the disk has taken so far.
     pub writing_for: Option<Duration>,
     pub lacks_descriptors: bool,
@@ -61,11 +75,20 @@ pub struct Progress {
     checks: Schedule,
     /// Log index of the last entry at the previous check.
     awaited: Option<u64>,
+    /// The last applied entry while the next one waits for a majority, and since when it does.
+    stall: Option<(Option<u64>, Instant)>,
     /// Whether another server has reported since the last check that its requests wait or fail.
     is_doubted: bool,
     /// The start of the first trial that has failed since one has passed, and the latest reason.
     failure: Option<(Instant, Obstacle)>,
     stepped_aside_at: Option<Instant>,
+}
+
+/// The recent handovers of this server because of [`Obstacle::Stalled`], across its terms.
+#[derive(Debug, Default)]
+pub struct StallHandovers {
+    /// The time of the last one, and the number of those before it.
+    last: Option<(Instant, u32)>,
 }
 
 /// What this server contributes to judging another leader.
@@ -97,7 +120,9 @@ impl Progress {
     }
 
     /// Returns whether this check needs a trial.
-    pub fn needs_trial(&mut self, seen: Observation) -> bool {
+    pub fn needs_trial(&mut self, seen: Observation, now: Instant) -> bool {
+        let stall = self.stall.filter(|(applied, _)| *applied == seen.applied).unwrap_or((seen.applied, now));
+        self.stall = (seen.applied < seen.last && !seen.is_next_committed).then_some(stall);
         let entry_waits = seen.applied < self.awaited;
         self.awaited = seen.last;
         let disk_waits = seen.writing_for >= Some(CHECK_INTERVAL);
@@ -112,12 +137,17 @@ impl Progress {
     pub fn check_ended(&mut self, result: Result<(), Obstacle>, start: Instant, now: Instant) {
         self.checks.end(now);
         let since = self.failure.map_or(start, |(since, _)| since);
-        self.failure = result.err().map(|obstacle| (since, obstacle));
+        let stalled_since = self.stall.map(|(_, since)| since).filter(|since| *since + STALL_WAIT <= start);
+        self.failure = match result {
+            Ok(()) => stalled_since.map(|since| (since, Obstacle::Stalled)),
+            Err(obstacle) => Some((since, obstacle)),
+        };
     }
 
     /// Forgets failed trials, because no majority responds at all. The other servers then need no request to elect.
     pub fn majority_lost(&mut self) {
         self.failure = None;
+        self.stall = None;
     }
 
     /// Returns the time limit for the trials of the other voters, if this leader should be replaced.
@@ -128,9 +158,12 @@ impl Progress {
 
     /// Handles the report that another voter has passed its trial. Returns the reason if this leader must let it be
     /// elected now.
-    pub fn successor_found(&mut self, now: Instant) -> Option<Obstacle> {
+    pub fn successor_found(&mut self, earlier: &mut StallHandovers, now: Instant) -> Option<Obstacle> {
         let is_due = self.stepped_aside_at.is_none_or(|last| now - last >= STEP_ASIDE_INTERVAL);
         let obstacle = self.failed_for(LEADER_TRIAL_WAIT, now).filter(|_| is_due)?;
+        if obstacle == Obstacle::Stalled && !earlier.admit(now) {
+            return None;
+        }
         self.stepped_aside_at = Some(now);
         Some(obstacle)
     }
@@ -142,6 +175,18 @@ impl Progress {
 
     fn failed_for(&self, time: Duration, now: Instant) -> Option<Obstacle> {
         self.failure.filter(|(since, _)| now - *since >= time).map(|(_, obstacle)| obstacle)
+    }
+}
+
+impl StallHandovers {
+    /// Returns whether a further handover is due, and then counts it.
+    fn admit(&mut self, now: Instant) -> bool {
+        let recent = self.last.filter(|(time, _)| now - *time < STALL_MEMORY);
+        let is_due = recent.is_none_or(|(time, earlier)| now - time >= STALL_PAUSES.pause(earlier));
+        if is_due {
+            self.last = Some((now, recent.map_or(0, |(_, earlier)| earlier + 1)));
+        }
+        is_due
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    simulator::disk::Syncs,
+    simulator::{disk::Syncs, links::links},
     site::sleep,
     support::{
         run,
@@ -19,6 +19,8 @@ scenarios![
     leader_whose_large_entries_are_lost_is_replaced,
     leader_that_receives_no_large_requests_is_replaced,
     leader_that_receives_no_large_requests_of_its_client_agent_is_replaced,
+    leader_that_cannot_open_connections_is_replaced,
+    handovers_become_rare_if_no_server_does_better,
     sick_follower_does_not_win_an_election,
     leader_stays_and_reports_if_no_other_server_can_commit,
     sole_server_whose_disk_hangs_keeps_leading,
@@ -118,6 +120,45 @@ fn leader_that_receives_no_large_requests_of_its_client_agent_is_replaced() {
         }
         world.network.lose_large_packets(sick);
         check_replacement(world, sick, 3, LARGE_BYTES);
+    });
+}
+
+/// A large entry needs a connection of its own.
+fn leader_that_cannot_open_connections_is_replaced() {
+    World::run(&[(3, 0)], "", |world| {
+        let [sick, follower, _] = settled_servers(world);
+        links().without_new_connections.insert((world.hosts[sick].address.into(), 8300));
+        let start = Instant::now();
+        world.api(sick).put("/v1/kv/large", &"x".repeat(300_000)).unwrap_err();
+        check_replacement(world, sick, follower, 300_000);
+        assert!(start.elapsed() < Duration::from_secs(20), "{:?}", start.elapsed());
+    });
+}
+
+fn handovers_become_rare_if_no_server_does_better() {
+    World::run(&[(3, 0)], "", |world| {
+        // A former leader has the connections for elections and for small entries.
+        for at in world.all().repeat(2) {
+            let [leader, ..] = settled_servers(world);
+            let id = world.api(at).get("/v1/agent/self").unwrap()["Config"]["NodeID"].take();
+            if at != leader {
+                run(&mut world.cli(at, &["operator", "raft", "transfer-leader", "-id", id.as_str().unwrap()])).success();
+            }
+        }
+        settled_servers(world);
+        links().without_new_connections.extend(world.hosts.iter().map(|host| (host.address.into(), 8300)));
+        let start = Instant::now();
+        while start.elapsed() < Duration::from_secs(400) {
+            let leader = world.leader(PRIMARY);
+            world.api(leader).put("/v1/kv/large", &"x".repeat(300_000)).unwrap_err();
+        }
+        let handovers = Vec::from_iter(
+            world.hosts.iter().map(|host| host.log().matches("this server cannot commit").count()),
+        );
+        assert!(matches!(handovers.iter().max(), Some(2..=3)), "{handovers:?}");
+
+        links().without_new_connections.clear();
+        world.wait("a write", |world| world.api(0).put("/v1/kv/key", ""));
     });
 }
 

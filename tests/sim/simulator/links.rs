@@ -22,6 +22,8 @@ pub struct Links {
     pub blocked_ports: BTreeSet<(IpAddr, u16)>,
     /// Packets between two hosts are dropped in both directions, if either end has that port.
     pub blocked_pairs: BTreeSet<(IpAddr, IpAddr, u16)>,
+    /// These hosts cannot open new connections to that port of others. Their existing ones work.
+    pub without_new_connections: BTreeSet<(IpAddr, u16)>,
     /// Packets above [`SMALL_BYTES_MAX`] from and to these addresses are dropped.
     pub narrow: BTreeSet<IpAddr>,
     /// The addresses whose packets have this quality. Other links are perfect.
@@ -49,6 +51,7 @@ pub fn links() -> MutexGuard<'static, Links> {
         closed_for_udp: BTreeSet::new(),
         blocked_ports: BTreeSet::new(),
         blocked_pairs: BTreeSet::new(),
+        without_new_connections: BTreeSet::new(),
         narrow: BTreeSet::new(),
         poor: Vec::new(),
     });

@@ -119,7 +119,8 @@ pub fn try_connect(from: IpAddr, to: SocketAddr) -> io::Result<Option<Stream>> {
     if [(from, to.ip()), (to.ip(), from)].iter().any(|(from, to)| links().send(*from, *to).is_none()) {
         return Ok(None);
     }
-    if links().filters((from, 0).into(), to, 0) {
+    let is_blocked = links().without_new_connections.contains(&(from, to.port()));
+    if is_blocked || links().filters((from, 0).into(), to, 0) {
         return Ok(None);
     }
     let mut listeners = LISTENERS.lock().unwrap();

@@ -144,7 +144,10 @@ impl Election {
     /// Handles the report that another voter could commit. If this leader cannot, it stops heartbeats and reads for a
     /// while, and returns the reason. It writes nothing for that, because its disk may hang.
     pub fn step_aside(&mut self, term: u64, now: Instant) -> Option<Obstacle> {
-        let obstacle = self.progress(term)?.successor_found(now)?;
+        if self.leading.term != Some(term) {
+            return None;
+        }
+        let obstacle = self.leading.progress.successor_found(&mut self.stall_handovers, now)?;
         self.leading.transfer_until = Some(now + self.timing.step_aside_wait());
         self.leading.is_silent = true;
         self.leading.has_stepped_aside = true;
