@@ -183,6 +183,11 @@ impl Pool {
         let _has_ended = self.requests.send(Request::SetControl(control)).await;
     }
 
+    /// Returns whether only the host of a member can change its tags, because it must sign them.
+    pub async fn requires_proofs(&self) -> bool {
+        self.request(Request::RequiresProofs).await.unwrap_or(false)
+    }
+
     /// Runs a keyring operation on every member, or with `local_only` on this one, and returns the results.
     ///
     /// # Errors

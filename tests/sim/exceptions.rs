@@ -50,7 +50,7 @@ exceptions! {
     ClientLosesOtherDatacenter: Choice("dns.md", "Other queries are forwarded, and fail while `south` cannot be reached"),
     AuditLineNearCrash: Choice("reference/audit-lines.md", "The lines of its last requests are then missing"),
     StatusMissesOtherDatacenter: KnownDefect("A wrong answer for another datacenter can be unmarked, with a green status."),
-    UnwrittenFailure: KnownDefect("If a host cannot write a failure, the catalog and other datacenters keep the instance."),
+    UnwrittenFailure: KnownDefect("The catalog lacks a failure that its host can neither write nor report with a signature."),
     UnreportedFailure: KnownDefect("A host gossips a failure only without a leader, and only if its own catalog lacks it."),
     LeaderCannotStore: KnownDefect("Agents believe a leader that cannot commit, although gossip shows a dead host."),
     LaggingServerGoesBack: KnownDefect("A lagging server alternates between the leader's answers and its older ones."),

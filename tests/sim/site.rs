@@ -267,7 +267,8 @@ impl Program {
     }
 
     pub fn set_running(&mut self, is_running: bool) {
-        self.listener = is_running.then(|| tcp::Listener::bind(self.address).unwrap());
+        self.listener = is_running
+            .then(|| self.listener.take().unwrap_or_else(|| tcp::Listener::bind(self.address).unwrap()));
     }
 
     /// Returns a service whose check connects to this program, and has these further keys.

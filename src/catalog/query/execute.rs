@@ -4,7 +4,10 @@
 use std::{net::IpAddr, sync::Arc};
 
 use super::{Query, ServiceQuery};
-use crate::{Access, Caller, Catalog, Health, Instance, Map, ServiceEntry, Text, fold};
+use crate::{
+    Access, Caller, Catalog, Check, HOST_SHUTDOWN, Health, Instance, Map, SERF_HEALTH, ServiceEntry, Text,
+    fold,
+};
 
 /// Who runs a prepared query, and near which node.
 #[derive(Clone, Debug, Default)]
@@ -178,11 +181,24 @@ impl ServiceQuery {
 
     /// Returns the health of an instance without the checks that the query ignores.
     pub fn health(&self, instance: &Instance) -> Health {
-        let Some(ignored) = &self.ignore_checks else { return instance.health };
-        let counted = instance
-            .all_checks()
-            .filter(|check| !ignored.contains(&check.id) || *check.id == *crate::HOST_SHUTDOWN);
+        if self.ignore_checks.is_none() {
+            return instance.health;
+        }
+        let counted = instance.all_checks().filter(|check| self.counts(check));
         counted.map(|check| check.status.health()).max().unwrap_or(Health::Passing)
+    }
+
+    /// Returns whether a check counts for this query.
+    pub fn counts(&self, check: &Check) -> bool {
+        if check.is_for_report() {
+            return self.uses_reports();
+        }
+        *check.id == *HOST_SHUTDOWN || !self.ignore_checks.as_deref().unwrap_or_default().contains(&check.id)
+    }
+
+    /// Returns `false` if the query ignores checks of agents, because a report does not say which check fails.
+    pub fn uses_reports(&self) -> bool {
+        self.ignore_checks.as_deref().unwrap_or_default().iter().all(|id| **id == *SERF_HEALTH)
     }
 }
 

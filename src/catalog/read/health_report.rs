@@ -16,11 +16,16 @@ use crate::{
     Status, fold,
 };
 
-/// ID of the check that has the reported health in the copy of an instance. No catalog contains it.
+/// ID of the check that has the reported health in the copy of an instance. The IDs of the checks that the leader writes
+/// for a report start with it.
 pub const REPORTED_CHECK: &str = "_reported_by_gossip";
 
 /// Notes of that check if the report says that the instance only fails.
 const ONLY_FAILS: &str = "fails";
+/// Starts of the IDs that the leader writes, if the instance only fails, and if it may be in maintenance or removed. The
+/// ID of the instance follows. Replicas have no notes that could say this.
+const WRITTEN_FAILURE: &str = "_reported_by_gossip:fails:";
+const WRITTEN_ABSENCE: &str = "_reported_by_gossip:out:";
 
 /// Why an agent reports an instance as critical.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,13 +165,48 @@ impl HealthReport {
         })
     }
 
+    /// Returns the check that takes an instance out of the catalog. `None` unless it is reported as critical, and the
+    /// checks that its agent has written do not say so.
+    pub fn check_for(&self, instance: &Instance) -> Option<Check> {
+        let id = &instance.service.id;
+        let is_reported = instance.node.id == Some(self.node_id) && self.health(id) == Some(Health::Critical);
+        let is_known = match self.has_cause(id, ReportedCause::Withdrawal) {
+            true => instance.is_in_maintenance(),
+            false => instance.health_by_agent() == Health::Critical,
+        };
+        let start = if self.has_cause(id, ReportedCause::Check) { WRITTEN_FAILURE } else { WRITTEN_ABSENCE };
+        (is_reported && !is_known).then(|| Check {
+            node: instance.node.name.clone(),
+            id: format!("{start}{id}").into(),
+            name: "Reported by Gossip".into(),
+            service_id: id.clone(),
+            status: Status::Critical,
+            output: "Its agent reaches no server, and reports that it is critical, in maintenance or removed"
+                .into(),
+            ..Check::default()
+        })
+    }
+
     /// Returns whether this report would change an instance of a node.
     pub fn differs_from(&self, node: &NodeEntry) -> bool {
         node.instances().any(|instance| self.apply(instance).is_some())
     }
 }
 
+impl Check {
+    /// Returns whether the leader has written this check for a report.
+    pub fn is_for_report(&self) -> bool {
+        self.id.starts_with(WRITTEN_FAILURE) || self.id.starts_with(WRITTEN_ABSENCE)
+    }
+}
+
 impl Instance {
+    /// Returns the health without the checks that the leader writes.
+    pub fn health_by_agent(&self) -> Health {
+        let own = self.all_checks().filter(|check| *check.id != *SERF_HEALTH && !check.is_for_report());
+        own.map(|check| check.status.health()).max().unwrap_or(Health::Passing)
+    }
+
     pub fn is_in_maintenance(&self) -> bool {
         let mut ids = self.all_checks().map(|check| &*check.id).filter(|id| *id != HOST_SHUTDOWN);
         ids.any(|id| id == NODE_MAINTENANCE || id.starts_with(SERVICE_MAINTENANCE))
@@ -178,7 +218,10 @@ impl Instance {
             return Standing::Healthy;
         }
         let critical = || self.all_checks().filter(|check| check.status.health() == Health::Critical);
-        let lacks_cause = critical().any(|check| *check.id == *REPORTED_CHECK && *check.notes != *ONLY_FAILS);
+        let lacks_cause = critical().any(|check| {
+            *check.id == *REPORTED_CHECK && *check.notes != *ONLY_FAILS
+                || check.id.starts_with(WRITTEN_ABSENCE)
+        });
         // The copy of an instance on a host that has failed according to gossip is critical without such a check.
         let is_marked = self.health == Health::Critical && critical().next().is_none();
         if lacks_cause || self.is_in_maintenance() {

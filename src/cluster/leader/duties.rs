@@ -22,6 +22,7 @@ use super::{
     member::Member,
     member_reconciler::Suspicion,
     member_sync::MemberSync,
+    reported_failures::write_reports,
     restore::give_up,
     stream_checks_task::StreamChecksTask,
     term::Term,
@@ -168,6 +169,9 @@ impl Duties {
         let mut tasks = JoinSet::new();
         let member_sync = self.member_sync.clone();
         tasks.spawn_boxed(member_sync.run(term.clone(), members.clone(), registered, ended.clone()));
+        if let Some(pool) = self.voters.pool.clone() {
+            spawn_until(&mut tasks, ended, write_reports(term.clone(), members.clone(), pool));
+        }
         tasks.spawn_boxed(self.expiry.clone().run(term.clone(), ended.clone()));
         if let Some(replication) = self.from_primary.clone() {
             tasks.spawn_boxed(replication.run(term.clone(), ended.clone()));

@@ -17,6 +17,7 @@ mod member;
 mod member_reconciler;
 mod member_sync;
 mod reconcile;
+mod reported_failures;
 mod restore;
 mod stream_checks;
 mod stream_checks_task;

@@ -79,9 +79,8 @@ impl ReasonContext<'_> {
     /// Returns the check because of which an instance is not healthy enough.
     fn cause<'i>(&self, instance: &'i Instance) -> Option<&'i Check> {
         let query = self.finding.query.as_ref().map(|query| &query.service);
-        let ignored = query.and_then(|query| query.ignore_checks.as_deref()).unwrap_or_default();
         let worst = if self.is_only_passing() { Health::Passing } else { Health::Unknown };
-        let checks = instance.all_checks().filter(|check| !ignored.contains(&check.id));
+        let checks = instance.all_checks().filter(|check| query.is_none_or(|query| query.counts(check)));
         let failing = checks.filter(|check| check.status.health() > worst);
         let importance = |check: &&Check| {
             let is_general = [NODE_MAINTENANCE, SERF_HEALTH, HOST_SHUTDOWN].contains(&&*check.id);

@@ -5,7 +5,7 @@
 use std::ops::Deref;
 
 use crate::{fast, respond::AnswerContext};
-use lictor_catalog::{Query, SERF_HEALTH, ServiceEntry};
+use lictor_catalog::{Query, ServiceEntry};
 
 /// A service of the catalog, with the reported health. Each selection of instances starts from this.
 pub struct Reported<'s> {
@@ -21,12 +21,10 @@ impl AnswerContext<'_> {
         Reported { original, copy: hosts.map(|hosts| fast::apply_reports(original, hosts)) }
     }
 
-    /// Does the same as [`AnswerContext::reported`] for the service of a prepared query. A query that ignores checks of
-    /// agents gets the original, because a report does not say which check fails.
+    /// Does the same as [`AnswerContext::reported`] for the service of a prepared query.
     #[inline]
     pub(crate) fn reported_for<'s>(&self, query: &Query, original: &'s ServiceEntry) -> Reported<'s> {
-        match query.service.ignore_checks.as_deref().unwrap_or_default().iter().all(|id| **id == *SERF_HEALTH)
-        {
+        match query.service.uses_reports() {
             true => self.reported(original),
             false => Reported { original, copy: None },
         }

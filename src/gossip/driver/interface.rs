@@ -79,6 +79,7 @@ pub(crate) enum Request {
     Join { addresses: Vec<SocketAddr>, reply: oneshot::Sender<Vec<JoinOutcome>> },
     Leave,
     SetControl(Option<Control>),
+    RequiresProofs(oneshot::Sender<bool>),
     Ping { name: Text, reply: oneshot::Sender<bool> },
     ForceLeave { name: Text, prune: bool, reply: oneshot::Sender<Result<(), UnknownMember>> },
     Fire { name: Text, payload: Vec<u8>, reply: oneshot::Sender<Result<u64, TooLarge>> },

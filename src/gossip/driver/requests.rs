@@ -25,6 +25,9 @@ impl Driver {
                 self.machine.ping(self.last_ping, &name, at);
             }
             Request::SetControl(control) => self.machine.set_control(control, at),
+            Request::RequiresProofs(reply) => {
+                let _caller_gone = reply.send(self.machine.requires_proofs());
+            }
             Request::Leave => self.machine.leave(at),
             Request::ForceLeave { name, prune, reply } => {
                 let _caller_gone = reply.send(self.machine.force_leave(&name, prune, at));

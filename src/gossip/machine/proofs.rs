@@ -69,6 +69,10 @@ impl Machine {
         self.finish(now);
     }
 
+    pub fn requires_proofs(&self) -> bool {
+        self.table.requires_proof
+    }
+
     pub fn is_controlled(&self) -> bool {
         self.proofs.control.is_some()
     }

@@ -227,10 +227,10 @@ table! {
     }
 
     /// A host [cannot reach the servers](../outages.md#a-host-that-cannot-reach-the-servers), and reports health by gossip
-    /// that the catalog lacks.
+    /// that it cannot write.
     HostCutOff = "host_cut_off", Problem, is_counted: true {
         HostCutOff = "host_cut_off",
-            "this host has no contact with the leader, so the catalog lacks the health of its instances; DNS leaves out those that it reports as failed by gossip",
+            "this host has no contact with the leader, so it cannot write the health of its instances; DNS leaves out those that it reports as failed by gossip",
             "check port 8300 between it and the servers";
     }
 

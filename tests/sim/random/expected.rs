@@ -28,7 +28,9 @@ pub fn check_answer(facts: &Facts, at: usize, datacenter: &str, answer: &Answer)
     let differs_by_exits =
         answer.addresses.symmetric_difference(&living).all(is_unsteady) && !answer.is_stale;
     // The catalog lacks the failed check of a member that cannot write.
-    let is_unwritten = |host: &usize| !facts.hosts[*host].serves && facts.reach(*host) != Reach::Full;
+    let is_unwritten = |host: &usize| {
+        !facts.hosts[*host].serves && facts.reach(*host) != Reach::Full && !facts.reports_to_leader(*host)
+    };
     let excuse = Exception::first([
         (differs_by_exits, Exception::ExitAfterFailedSync),
         (!facts.can_store(datacenter), Exception::LeaderCannotStore),

@@ -26,6 +26,7 @@ pub struct Facts {
 pub struct HostFacts {
     pub datacenter: String,
     pub role: Role,
+    pub is_invited: bool,
     pub address: Ipv4Addr,
     /// Whether its agent runs in its datacenter, and is neither frozen nor stopping.
     pub responds: bool,
@@ -57,6 +58,7 @@ pub struct Place {
     pub name: String,
     pub datacenter: String,
     pub role: Role,
+    pub is_invited: bool,
     pub api: Api,
     pub machine: Machine,
 }
@@ -92,6 +94,7 @@ impl Place {
                 name: host.name.clone(),
                 datacenter: host.datacenter.clone(),
                 role,
+                is_invited: host.is_invited,
                 api: host.api,
                 machine,
             }
@@ -116,6 +119,7 @@ impl Place {
         HostFacts {
             datacenter: self.datacenter.clone(),
             role: self.role,
+            is_invited: self.is_invited,
             address,
             responds: agent.is_some() && !is_frozen,
             is_frozen,
@@ -254,6 +258,17 @@ impl Facts {
                 .servers(own)
                 .chain(self.servers(datacenter))
                 .any(|server| server != at && is_source(server))
+    }
+
+    /// Returns whether a host reaches no server, and the leader certainly gets its signed report and has space for it.
+    pub fn reports_to_leader(&self, at: usize) -> bool {
+        let host = &self.hosts[at];
+        let can_write = |server: &usize| self.gossip[at][*server] && !self.hosts[*server].is_disk_full;
+        host.is_invited
+            && host.has_good_network()
+            && self.reach(at) == Reach::None
+            && self.is_member(at)
+            && self.majority(&host.datacenter).iter().all(can_write)
     }
 
     /// Returns whether a host runs, and gossip can show that to the leader.

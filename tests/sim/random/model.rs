@@ -281,7 +281,9 @@ impl Model {
         instance.may_lack_write &= !facts.hosts[host].serves && !instance.is_gone;
         let obstacle = if has_agent && self.has(Suspension::LacksRights(host)) {
             Some(Exception::UnreportedFailure)
-        } else if is_connected {
+        } else if is_connected
+            || observer.is_connected && facts.reports_to_leader(host) && !self.may_miss_key(host)
+        {
             None
         } else if !is_neighbour && observer.is_connected {
             Some(Exception::UnwrittenFailure)

@@ -1,12 +1,13 @@
-//! Whether an instance is in an answer, for each consumer and in each datacenter. All hosts are from `lictor init`.
+//! Whether an instance is in an answer, for each consumer and in each datacenter.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     api::Api,
     simulator::{links::links, now},
-    site::{Site, sleep, watch_name},
+    site::{Program, Site, sleep, watch_name},
     support::machine,
+    world::World,
 };
 
 scenarios![
@@ -14,7 +15,10 @@ scenarios![
     client_agent_answers_for_another_datacenter_without_either_servers,
     token_with_fewer_rights_gets_nothing_from_the_replicas_of_the_servers,
     instances_of_a_dead_datacenter_are_only_a_last_choice,
-    queries_stop_waiting_for_a_datacenter_that_was_never_reached
+    queries_stop_waiting_for_a_datacenter_that_was_never_reached,
+    failure_on_a_host_without_servers_is_gone_for_every_consumer,
+    flapping_report_causes_few_writes,
+    leader_writes_no_unsigned_report
 ];
 
 const DB_IN_DC2: &str = "db.service.dc2.consul";
@@ -146,4 +150,82 @@ fn queries_stop_waiting_for_a_datacenter_that_was_never_reached() {
     assert!(now() - start < 36_000, "{} ms", now() - start);
     links().heal();
     ash.wait_for_name(DB, &[&oak, &far]);
+}
+
+/// Reads with the token of the administrator.
+fn get(server: &Site, path: &str) -> Value {
+    let (path, flag) = path.split_once('?').unwrap_or((path, ""));
+    serde_json::from_str(&server.request(&format!("{}&{flag}", server.token("admin")), "GET", path, "").1)
+        .unwrap()
+}
+
+fn failure_on_a_host_without_servers_is_gone_for_every_consumer() {
+    let [oak, mut ash, far] = two_datacenters();
+    let mut program = Program::start();
+    ash.define(&program.service("db", json!({"interval": "1s"})));
+    oak.define(&json!({"name": "db"}));
+    for (name, ignored) in [("db", "serfHealth"), ("any", "service:db")] {
+        let query = json!({"Name": name, "Service": {"Service": "db", "IgnoreCheckIDs": [ignored]}});
+        oak.request(&oak.token("admin"), "POST", "/v1/query", &query.to_string());
+    }
+    far.wait_for_name("db.service.dc1.consul", &[&oak, &ash]);
+    let session = oak.create_session(&ash, &["service:db"]);
+    let expect = |hosts: &[&Site], secs| {
+        watch_name(&[&oak, &far], "db.service.dc1.consul", hosts, secs);
+        assert_eq!(get(&oak, "/v1/health/service/db?passing").as_array().unwrap().len(), hosts.len());
+        assert_eq!(get(&oak, "/v1/query/db/execute")["Nodes"].as_array().unwrap().len(), hosts.len());
+        assert_eq!(oak.resolve("any.query.consul").len(), 2);
+    };
+
+    links().blocked_ports.insert((ash.address.into(), 8300));
+    program.set_running(false);
+    sleep(30);
+    expect(&[&oak], 60);
+    oak.wait_for_problem(&["host_cut_off", "ash"]);
+    ash.restart();
+    expect(&[&oak], 30);
+    program.set_running(true);
+    sleep(10);
+    expect(&[&oak, &ash], 5);
+    program.set_running(false);
+    sleep(10);
+    assert!(oak.has_session(&session));
+
+    links().heal();
+    expect(&[&oak], 40);
+    assert!(!get(&oak, "/v1/health/node/ash").to_string().contains("_reported_by_gossip"));
+    program.set_running(true);
+    sleep(2);
+    expect(&[&oak, &ash], 5);
+}
+
+fn flapping_report_causes_few_writes() {
+    let [oak, ash, _far] = two_datacenters();
+    let mut programs = ["db", "job"].map(|name| {
+        let program = Program::start();
+        ash.define(&program.service(name, json!({"interval": "1s"})));
+        program
+    });
+    sleep(5);
+    links().blocked_ports.insert((ash.address.into(), 8300));
+    let mut states = Vec::new();
+    for second in 0..120 {
+        programs[0].set_running(second % 4 < 2);
+        programs[1].set_running(second % 10 < 5);
+        sleep(1);
+        states.push(get(&oak, "/v1/health/state/critical"));
+    }
+    states.dedup();
+    assert!((5..=30).contains(&states.len()), "{}", states.len());
+}
+
+fn leader_writes_no_unsigned_report() {
+    World::run(&[(1, 1)], "", |world| {
+        let instance = json!({"Name": "db", "Check": {"TTL": "20s", "Status": "passing"}});
+        world.api(1).put("/v1/agent/service/register", &instance.to_string()).unwrap();
+        world.network.block_port(1, 8300);
+        sleep(60);
+        assert!(world.api(0).resolve(DB).unwrap().addresses.is_empty());
+        assert_eq!(world.api(0).get("/v1/health/state/critical").unwrap(), json!([]));
+    });
 }

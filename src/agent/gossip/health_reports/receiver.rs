@@ -102,14 +102,19 @@ impl Receiver {
             .last_stale
             .filter(|at| now < *at + WRITE_WAIT && self.reports.iter().any(|(name, it)| differs(name, it)));
         if self.last_stale.is_none() {
-            let differing = self.reports.iter().filter(|(name, it)| it.ended.is_none() && differs(name, it));
+            let is_written = |name: &Key| {
+                let nodes = catalogs.clone().filter_map(|catalog| catalog.node(name));
+                nodes.flat_map(|node| node.all_checks()).any(|check| check.is_for_report())
+            };
+            let running = self.reports.iter().filter(|(_, received)| received.ended.is_none());
+            let differing = running.filter(|(name, received)| differs(name, received) || is_written(name));
             let members = differing.filter_map(|(name, _)| self.members.get(name));
             self.cut_off.extend(members.map(|member| member.name.clone()));
         }
         self.last_stale.is_some()
     }
 
-    /// Returns the members that have no contact with the leader, and report health that its catalog lacks.
+    /// Returns the members that have no contact with the leader, and report health that they could not write.
     pub fn cut_off(&self) -> &[Text] {
         &self.cut_off
     }

@@ -13,7 +13,7 @@ use std::{
 
 use uuid::Uuid;
 
-use lictor_catalog::{Health, HealthReport, Key, NodeEntry, ReportedCause, SERF_HEALTH, fold_key};
+use lictor_catalog::{Health, HealthReport, Key, NodeEntry, ReportedCause, fold_key};
 
 pub const TAG: &str = HealthReport::TAG;
 /// Maximum number of instances that an agent lists in gossip. Beyond it, failures come before recoveries.
@@ -209,11 +209,8 @@ impl Draft {
     }
 }
 
-/// Returns the health of a node's instances in the catalog, without the check that the leader writes.
+/// Returns the health of a node's instances in the catalog, without the checks that the leader writes.
 fn stored_health(node: Option<&NodeEntry>) -> BTreeMap<Key, Health> {
-    let health = node.into_iter().flat_map(NodeEntry::instances).map(|instance| {
-        let own = instance.all_checks().filter(|check| *check.id != *SERF_HEALTH);
-        (fold_key(&instance.service.id), own.map(|it| it.status.health()).max().unwrap_or(Health::Passing))
-    });
-    health.collect()
+    let instances = node.into_iter().flat_map(NodeEntry::instances);
+    instances.map(|instance| (fold_key(&instance.service.id), instance.health_by_agent())).collect()
 }
