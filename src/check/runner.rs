@@ -12,7 +12,7 @@ use std::{
 
 use nix::sys::resource::{Resource, getrlimit};
 use tokio::{
-    sync::{Notify, Semaphore, mpsc, watch},
+    sync::{Notify, Semaphore, mpsc, oneshot, watch},
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep_until, timeout},
 };
@@ -69,8 +69,7 @@ struct Running {
     task: AbortHandle,
     /// Cancelled when the check is removed, so that a running probe stops its program.
     cancel: CancellationToken,
-    /// Starts a probe before its time.
-    early: Arc<Notify>,
+    extra: Arc<ExtraProbes>,
     generation: u64,
     /// Reports of the program, for a TTL check.
     reports: Option<watch::Sender<Report>>,
@@ -81,6 +80,15 @@ struct Report {
     output: String,
     generation: u64,
     expires: Instant,
+}
+
+/// Requests for probes between the regular ones.
+#[derive(Default)]
+struct ExtraProbes {
+    early: Notify,
+    /// Starts a probe whose result changes nothing, and only goes to `trial_result`.
+    trial: Notify,
+    trial_result: Mutex<Option<oneshot::Sender<Status>>>,
 }
 
 /// State that all tasks of a runner share.
@@ -192,8 +200,20 @@ impl Runner {
     /// Runs the probe of a check now, in addition to its regular runs.
     pub fn run_now(&self, id: &str) {
         if let Some(running) = self.running.get(&*fold(id)) {
-            running.early.notify_one();
+            running.extra.early.notify_one();
         }
+    }
+
+    /// Runs the probe of a check without changing its status. A later call ends this one. `None` if there is no probe.
+    pub fn try_probe(&self, id: &str) -> Option<oneshot::Receiver<Status>> {
+        let running = self.running.get(&*fold(id))?;
+        if matches!(running.definition.kind, Kind::Ttl(_) | Kind::Alias(_)) {
+            return None;
+        }
+        let (sender, receiver) = oneshot::channel();
+        *lock(&running.extra.trial_result) = Some(sender);
+        running.extra.trial.notify_one();
+        Some(receiver)
     }
 
     /// Returns the time until a TTL check expires.
@@ -263,7 +283,7 @@ impl Runner {
         self.generation += 1;
         let (shared, generation) = (self.shared.clone(), self.generation);
         let (mut reports, id, cancel) = (None, definition.id.clone(), CancellationToken::new());
-        let early = Arc::<Notify>::default();
+        let extra = Arc::<ExtraProbes>::default();
         let task = match &definition.kind {
             Kind::Ttl(ttl) => {
                 let left = if let Some(Resumption::Ttl(left)) = resumption { left.min(*ttl) } else { *ttl };
@@ -287,14 +307,14 @@ impl Runner {
                     definition.clone(),
                     first,
                     verdict,
-                    early.clone(),
+                    extra.clone(),
                     generation,
                     shared,
                     cancel.clone(),
                 ))
             }
         };
-        Running { definition, task, cancel, early, generation, reports }
+        Running { definition, task, cancel, extra, generation, reports }
     }
 
     /// Returns a random time for the first probe of a new check. A check whose definition has a status keeps
@@ -345,7 +365,7 @@ async fn run_probe_loop(
     definition: Definition,
     mut next: Instant,
     mut verdict: Verdict,
-    early: Arc<Notify>,
+    extra: Arc<ExtraProbes>,
     generation: u64,
     shared: Arc<Shared>,
     cancel: CancellationToken,
@@ -356,21 +376,26 @@ async fn run_probe_loop(
     let mut kept_until = None;
     loop {
         let wait = async {
-            tokio::select! {
-                () = sleep_until(next_tick(shared.start, next)) => {}
-                () = early.notified() => {}
-            }
-            shared.semaphore_for(&definition.kind).acquire().await
+            let trial = tokio::select! {
+                () = sleep_until(next_tick(shared.start, next)) => None,
+                () = extra.early.notified() => None,
+                () = extra.trial.notified() => lock(&extra.trial_result).take(),
+            };
+            (shared.semaphore_for(&definition.kind).acquire().await, trial)
         };
-        let permit = tokio::select! {
+        let (permit, trial) = tokio::select! {
             () = cancel.cancelled() => return,
-            permit = wait => permit,
+            woken = wait => woken,
         };
         let start = Instant::now();
         let run = || probe::run_probe(&definition, &shared.context, output_bytes_max, &cancel);
         let (outcome, refusal) = probe::observe(run).await;
         drop(permit);
         let Some(result) = outcome.filter(|_| !cancel.is_cancelled()) else { return };
+        if let Some(caller) = trial {
+            let _caller_is_gone = caller.send(result.status);
+            continue;
+        }
         if let Some(refusal) = refusal.filter(|_| result.status == Status::Critical) {
             shared.shortage().record(&refusal);
             let now = Instant::now();

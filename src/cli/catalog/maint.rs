@@ -6,12 +6,12 @@ use std::{collections::BTreeMap, time::Duration};
 use clap::Args;
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
-    flags::{duration_text, parse_duration},
+    flags::parse_duration,
     output::{print, print_error, value_text},
 };
 use lictor_catalog::{HOST_SHUTDOWN, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
@@ -37,10 +37,10 @@ pub struct Maint {
     #[arg(long)]
     wait: bool,
     /// with -wait: fail if the servers do not have the change after this time (default: 1m)
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "wait")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     timeout: Option<Duration>,
     /// take this host out of DNS until its agent starts again; systemd runs this at a shutdown
-    #[arg(long, conflicts_with_all = ["enable", "disable", "reason", "service"])]
+    #[arg(long)]
     shutdown: bool,
 }
 
@@ -59,11 +59,20 @@ struct Check {
 }
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const PROBE_PAUSE: Duration = Duration::from_millis(500);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 pub async fn maint(client: Client, arguments: Maint) -> Outcome {
     let Maint { enable, disable, reason, service, wait, timeout, shutdown } = arguments;
+    if timeout.is_some() && !wait {
+        return Err(Failure::new("-timeout requires -wait"));
+    }
     if shutdown {
+        if enable || disable || reason.is_some() || service.is_some() {
+            return Err(Failure::new(
+                "-shutdown cannot be combined with -enable, -disable, -reason or -service",
+            ));
+        }
         return begin_shutdown(&client).await;
     }
     if wait && !enable && !disable {
@@ -88,14 +97,24 @@ pub async fn maint(client: Client, arguments: Maint) -> Outcome {
         id => (format!("/v1/agent/service/maintenance/{id}"), "service", format!(" for {id:?}")),
     };
     let (doing, done) = if enable { ("enabling", "enabled") } else { ("disabling", "disabled") };
+    let deadline = Instant::now() + timeout.unwrap_or(TIMEOUT);
+    let failing = if wait && disable { wait_for_probes(&client, &path, deadline).await } else { None };
     let mut request = Request::put(path).with("enable", enable.to_string());
     if enable {
         request = request.with("reason", reason);
     }
     let response = client.ok(request).await.context(&format!("Error {doing} {what} maintenance"))?;
     response.warning.iter().for_each(|warning| print_error(format_args!("Warning: {warning}")));
+    if let Some(reason) = failing {
+        return Err(Failure::new(format!("Maintenance mode has ended after the timeout, although {reason}")));
+    }
+    if disable && is_shutting_down(&client).await {
+        return Err(Failure::new(
+            "This host has announced its shutdown, so it stays out of DNS until you restart its agent",
+        ));
+    }
     if wait {
-        wait_for_dns(&client, &agent, &service, enable, timeout.unwrap_or(TIMEOUT)).await?;
+        wait_for_dns(&client, &agent, &service, enable, deadline).await?;
     }
     let what = if service.is_empty() { "Node" } else { "Service" };
     print(format_args!("{what} maintenance is now {done}{of}"))
@@ -103,11 +122,32 @@ pub async fn maint(client: Client, arguments: Maint) -> Outcome {
 
 async fn begin_shutdown(client: &Client) -> Outcome {
     match client.read(Request::put("/v1/agent/shutdown")).await.context("Error announcing the shutdown")? {
-        true => print("The instances of this host are out of DNS until its agent starts again"),
+        true => print("This host has announced its shutdown. To undo that, restart its agent"),
         false => print(
             "Nothing has changed: this host is ephemeral, has leave_on_terminate, or is not from `lictor init`",
         ),
     }
+}
+
+async fn is_shutting_down(client: &Client) -> bool {
+    let checks = client.read::<Value>(Request::get("/v1/agent/checks")).await;
+    checks.is_ok_and(|checks| checks.get(HOST_SHUTDOWN).is_some())
+}
+
+/// Ends the maintenance mode once fresh probes succeed. Returns what has prevented that until the deadline. Other errors
+/// are left to the next request.
+async fn wait_for_probes(client: &Client, path: &str, deadline: Instant) -> Option<String> {
+    let mut obstacle = "a check has not finished".to_string();
+    let poll = async {
+        while let Ok(response) =
+            client.send(Request::put(path).with("enable", "false").with("probe", "")).await
+            && response.code == 409
+        {
+            obstacle = response.text();
+            sleep(PROBE_PAUSE).await;
+        }
+    };
+    timeout_at(deadline, poll).await.is_err().then_some(obstacle)
 }
 
 /// Waits until the servers have the change, and then until other agents and caches have it. `instance` is empty for the node.
@@ -116,7 +156,7 @@ async fn wait_for_dns(
     agent: &Value,
     instance: &str,
     is_enabled: bool,
-    limit: Duration,
+    deadline: Instant,
 ) -> Outcome {
     let path = format!("/v1/health/node/{}", value_text(&agent["Config"]["NodeName"]));
     let mut obstacle = "no server has responded".to_string();
@@ -132,10 +172,9 @@ async fn wait_for_dns(
             sleep(POLL_PAUSE).await;
         }
     };
-    let Ok(checks) = tokio::time::timeout(limit, poll).await else {
-        let limit = duration_text(limit);
+    let Ok(checks) = timeout_at(deadline, poll).await else {
         return Err(Failure::new(format!(
-            "This agent has the change, but DNS does not show it after {limit}: {obstacle}"
+            "This agent has the change, but DNS does not show it in time: {obstacle}"
         )));
     };
 

@@ -111,6 +111,22 @@ impl Registrations {
         self.state.begin_shutdown(cause);
     }
 
+    /// Runs the probes of an instance, or with an empty ID those of the node, and returns a check that fails. Its status
+    /// may still be that from before the program was stopped.
+    pub async fn find_failing_probe(&self, instance: &str) -> Option<Key> {
+        let results = {
+            let state = self.state.lock();
+            let checks = state.local.checks_of(&fold(instance).into()).into_iter();
+            Vec::from_iter(checks.filter_map(|id| Some((state.runner.try_probe(&id)?, id))))
+        };
+        for (result, id) in results {
+            if matches!(result.await, Ok(Status::Critical) | Err(_)) {
+                return Some(id);
+            }
+        }
+        None
+    }
+
     pub fn is_shutting_down(&self) -> bool {
         self.state.lock().local.is_shutting_down()
     }

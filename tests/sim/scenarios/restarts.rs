@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::{
     simulator::{links::links, now},
     site::{Program, Site, addresses, servers, sleep, watch_closely, watch_name},
-    support::machine,
+    support::{DEADLINE, Process, machine},
 };
 
 scenarios![
@@ -178,6 +178,7 @@ fn shutdown_takes_instances_out_before_their_programs_stop_and_keeps_sessions() 
     ash.run(&["maint", "-shutdown"]).success();
     watch_name(&[&oak, &ash, &fir], DB, &[], 30);
     ash.run(&["reload"]).success();
+    assert!(ash.run(&["maint", "-disable"]).stderr.contains("until you restart its agent"));
     watch_name(&[&oak, &fir], "any.query.consul", &[], 2);
     assert!(oak.has_session(&session));
     program.set_running(false);
@@ -294,16 +295,19 @@ fn maint_waits_until_dns_shows_the_change() {
     let [oak, ash, fir] = server_and_clients();
     let mut program = Program::start();
     ash.folder.write("ttl.hcl", r#"dns_config { service_ttl { "d*" = "7s" } }"#);
-    ash.define(&program.service("db", json!({})));
+    ash.define(&program.service("db", json!({"interval": "1h"})));
     fir.wait_for_name(DB, &[&ash]);
     let maint = |flag| ash.run(&["maint", flag, "-service", "db", "-wait", "-timeout", "3s"]);
 
     let start = now();
     maint("-enable").success();
     assert!(fir.resolve(DB).is_empty() && now() - start > 7000);
+    // The check of a last instance still passes.
     program.set_running(false);
-    sleep(11);
-    let failed = maint("-disable");
+    let mut waiting =
+        Process::start(&mut ash.command(&["maint", "-disable", "-service=db", "-wait", "-timeout=3s"]));
+    watch_closely(&fir, DB, &[], 2);
+    let failed = waiting.finish(DEADLINE);
     assert!(!failed.is_success() && failed.stderr.contains("\"service:db\" is critical"), "{failed:?}");
     program.set_running(true);
     maint("-disable").success();

@@ -217,12 +217,7 @@ impl Call {
         }
         change.aliases().try_for_each(|alias| self.check_alias(alias))?;
         for _ in 0..CHECKS_MAX {
-            let owners = registrations.owners(&change);
-            match (&change, self.authorization.as_ref().is_some_and(|it| it.token().host.is_some())) {
-                // A host may start and end the maintenance of everything on its own node.
-                (Change::Maintain { .. } | Change::Resume { .. }, true) => self.check_owner(&Owner::Node)?,
-                _ => owners.iter().try_for_each(|owner| self.check_owner(owner))?,
-            }
+            let owners = self.check_change(&change)?;
             let permitted = Change::Permitted { change: Box::new(change.clone()), owners };
             match registrations.change_for(permitted, self.cause()).await {
                 Err(ChangeError::Unknown(Unknown::OtherOwners)) => {}
@@ -230,6 +225,20 @@ impl Call {
             }
         }
         Err(ChangeError::Unknown(Unknown::OtherOwners).into())
+    }
+
+    /// Returns the owners of what a change concerns.
+    ///
+    /// # Errors
+    /// If the caller lacks a right to one of them.
+    pub fn check_change(&self, change: &Change) -> Result<Vec<Owner>, HttpError> {
+        let owners = self.api.registrations.owners(change);
+        match (change, self.authorization.as_ref().is_some_and(|it| it.token().host.is_some())) {
+            // A host may start and end the maintenance of everything on its own node.
+            (Change::Maintain { .. } | Change::Resume { .. }, true) => self.check_owner(&Owner::Node)?,
+            _ => owners.iter().try_for_each(|owner| self.check_owner(owner))?,
+        }
+        Ok(owners)
     }
 
     /// Sets the status of a check on this agent that has a TTL, if the caller may write it.

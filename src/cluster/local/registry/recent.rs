@@ -106,7 +106,7 @@ impl Local {
             name: "Host Shutdown".into(),
             kind: "maintenance".into(),
             status: Status::Critical,
-            notes: "The host has shut down. Its instances return after its next boot.".into(),
+            notes: "The host has shut down. Its instances return when its agent starts again.".into(),
             ..Check::default()
         };
         self.put_record(check, None, Source::Shutdown);

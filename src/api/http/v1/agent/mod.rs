@@ -189,6 +189,12 @@ async fn maintenance(call: Call, target: MaintenanceTarget) -> Outcome {
     let reason = call.query.get("reason").map_or_else(default_reason, str::to_string);
     let service = (target == MaintenanceTarget::Service).then(|| call.rest.clone());
     let change = if enable { Change::Maintain { service, reason } } else { Change::Resume { service } };
+    if !enable && call.query.has("probe") {
+        call.check_change(&change)?;
+        if let Some(check) = call.api.registrations.find_failing_probe(&call.rest).await {
+            return Err(HttpError::new(StatusCode::CONFLICT, format!("the check {check:?} is critical")));
+        }
+    }
     call.change(change).await?;
     let Some(error) = call.api.registrations.unsaved() else { return Ok(Reply::empty()) };
     let warning = format!("the change is in effect, but not saved, so a restart would undo it: {error}");
