@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, fs, net::Ipv4Addr};
 
+use hickory_proto::op::ResponseCode;
 use serde_json::Value;
 
 use super::{
@@ -9,6 +10,7 @@ use super::{
     verdict::Observer,
 };
 use crate::{
+    api::{Answer, Api},
     exceptions::Exception,
     support::{run, system::thread},
     world::{PRIMARY, World},
@@ -74,7 +76,13 @@ pub fn check_answers(world: &mut World, faults: &[Fault]) {
                     at,
                     datacenter,
                     &host.api.resolve(&format!("web.service.{datacenter}.consul"))?,
-                )
+                )?;
+                // The token of the test belongs to the primary datacenter.
+                if [datacenter, PRIMARY].iter().any(|name| !facts.can_write(at, name)) {
+                    return Ok(());
+                }
+                check_answer(&facts, at, datacenter, &passing_instances(host.api, datacenter)?)
+                    .map_err(|error| format!("over HTTP, {error}"))
             });
             checked.map_err(|error| format!("{}: {error}", host.name))
         };
@@ -84,6 +92,14 @@ pub fn check_answers(world: &mut World, faults: &[Fault]) {
             threads.into_iter().try_for_each(|thread| thread.join().unwrap())
         })
     });
+}
+
+/// Returns the instances of `web` that a client of the HTTP API would use.
+fn passing_instances(api: Api, datacenter: &str) -> Result<Answer, String> {
+    let entries = api.get(&format!("/v1/health/service/web?passing&dc={datacenter}"))?;
+    let address = |entry: &Value| entry["Node"]["Address"].as_str().unwrap().parse().unwrap();
+    let addresses = entries.as_array().unwrap().iter().map(address).collect();
+    Ok(Answer { code: ResponseCode::NoError, addresses, is_stale: false })
 }
 
 /// Checks that all agents and datacenters have found each other, and that all servers except read replicas vote.
