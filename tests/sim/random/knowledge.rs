@@ -6,9 +6,10 @@ use super::facts::{Facts, Reach, Role};
 use crate::{api::Answer, exceptions::Exception};
 
 /// Returns whether an agent may lack a replica of a datacenter. A client agent has none of another datacenter if its token
-/// differs from that of its servers.
+/// has other rights than that of a server. Only the hosts that are secured by hand have such tokens.
 pub fn asks_servers(facts: &Facts, at: usize, datacenter: &str) -> bool {
-    facts.hosts[at].role == Role::ClientAgent && facts.hosts[at].datacenter != datacenter
+    let host = &facts.hosts[at];
+    host.role == Role::ClientAgent && host.datacenter != datacenter && !host.is_invited
 }
 
 /// Returns whether an answer has a dead instance, or lacks a healthy one. A healthy one that the leader does not reach
