@@ -341,7 +341,7 @@ impl Datacenters {
         }
     }
 
-    /// Returns a datacenter by its name, also if it cannot be reached.
+    /// Returns a datacenter by its name, even if it cannot be reached.
     pub(crate) fn find(&self, name: &str) -> Result<Arc<Datacenter>, DatacenterError> {
         self.known.load().get(name).cloned().ok_or(DatacenterError::Unknown)
     }

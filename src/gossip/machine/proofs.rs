@@ -130,6 +130,12 @@ impl Machine {
             self.proofs.forget(|key, _| *key == (row.id.key, row.id.address));
             return false;
         }
+        // A request from before a rotation can arrive after its host has proved a newer record. It is only refused.
+        let known = self.table.get(row.id.key).and_then(|entry| entry.record.as_ref());
+        let signer = known.filter(|known| known.version > record.version).and_then(|known| known.signer);
+        if signer.is_some_and(|id| id.address == row.id.address && id.generation >= row.id.generation) {
+            return true;
+        }
         if self.proofs.impostors.len() < IMPOSTORS_MAX || self.proofs.is_impostor(&row.id) {
             let attempt = (record.name.clone(), self.age(now));
             self.proofs.has_changed |=

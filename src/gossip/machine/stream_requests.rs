@@ -291,6 +291,25 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the test only needs a start time")]
+    fn late_request_without_a_proof_does_not_lock_its_host_out() {
+        let now = Instant::now();
+        let mut oak = machine("oak", 1, now);
+        oak.table.requires_proof = true;
+        let mut entry = machine("elm", 2, now).table.find_by_name("elm").unwrap().clone();
+        let mut row = entry.row(0);
+        let mut proved = row.record.clone().unwrap();
+        proved.version = 10;
+        entry.record = Some(StoredRecord::signed(proved, Some(entry.id)));
+        oak.table.insert(entry);
+        for (version, is_locked_out) in [(9, false), (11, true)] {
+            row.record.as_mut().unwrap().version = version;
+            assert!(oak.detect_impostor(&row, now));
+            assert_eq!(oak.proofs.is_impostor(&row.id), is_locked_out);
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test only needs a start time")]
     fn ping_goes_to_the_listed_address_until_a_new_one_is_proved() {
         let now = Instant::now();
         let mut oak = machine("oak", 1, now);
