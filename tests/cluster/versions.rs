@@ -188,6 +188,10 @@ fn both_commands_agree_at_both_agents_whichever_is_upgraded() {
                 metrics.lines().filter_map(|line| line.strip_prefix("lictor_problems{")?.split('}').next());
             BTreeSet::from_iter(series.map(String::from))
         });
-        assert!(of_oak == of_fir && !of_oak.is_empty(), "the labels differ: {of_oak:?} {of_fir:?}");
+        let [mut expected, current] = if server == released { [of_oak, of_fir] } else { [of_fir, of_oak] };
+        assert!(!expected.is_empty());
+        // This is the only kind that the release lacks.
+        expected.insert(r#"kind="host_missing""#.into());
+        assert_eq!(current, expected);
     }
 }

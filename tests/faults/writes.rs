@@ -72,7 +72,7 @@ const NOT_SENT: [(&str, &[&str]); 8] = [
     ("the random faults of the simulator have rotations", &["/v1/acl/rotation"]),
     ("they work only once", &["/v1/acl/bootstrap"]),
     ("they only read", &["/v1/discovery-chain", "/v1/connect/ca", "/v1/acl/templated-policy"]),
-    ("they are faults", &["/v1/snapshot", "/v1/agent/maintenance", "/v1/agent/leave"]),
+    ("they are faults", &["/v1/snapshot", "/v1/agent/maintenance", "/v1/agent/leave", "/v1/agent/shutdown"]),
     (
         "they manage agents and store nothing in the catalog",
         &[
