@@ -292,7 +292,7 @@ impl Agent {
         self.shared.is_permanent()
     }
 
-    /// Tells the other agents that the agent of this permanent host restarts, or stops with its host.
+    /// Announces that the agent of this permanent host restarts, or stops with its host.
     pub async fn announce_stop(&self) {
         self.shared.announce_stop().await;
     }

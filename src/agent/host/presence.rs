@@ -1,4 +1,4 @@
-//! How a permanent host tells the others about a restart and a shutdown. It stays in the catalog during both.
+//! How a permanent host announces a restart and a shutdown. It stays in the catalog during both.
 //!
 //! | Event | Its instances | Its sessions |
 //! |---|---|---|
@@ -72,7 +72,7 @@ impl Shared {
         .await;
     }
 
-    /// Tells the other agents why the agent of a permanent host stops.
+    /// Announces why the agent of a permanent host stops.
     pub async fn announce_stop(&self) {
         if !self.registrations.is_shutting_down() {
             tracing::info!("announcing a restart: the services and sessions of this host stay");

@@ -208,7 +208,7 @@ async fn run_agent(
     let config_reader = config_reader(flags, config.clone(), level.clone(), new_watches, new_warnings);
     let resources = Resources { data_dir, activation, tls, monitor: monitor.clone() };
     let mut settings = config.agent.clone();
-    // Nothing tells an agent that has joined by itself when its host shuts down.
+    // An agent that has joined by itself is not notified when its host shuts down.
     settings.is_permanent &= at_start::joined_directory(config).is_none();
     let mut agent = match Agent::start(identity.into(), settings, resources, config_reader).await {
         Ok(agent) => agent,

@@ -1,4 +1,4 @@
-//! Replicas of other datacenters, from which queries are answered, also while a datacenter cannot be reached. The
+//! Replicas of other datacenters, from which queries are answered, even while a datacenter cannot be reached. The
 //! first query for a datacenter starts its replica. A client agent receives it from its own servers.
 //!
 //! The folder `datacenters` has the replicas (`NAME.snapshot`), and the names of all known datacenters (`names.json`).

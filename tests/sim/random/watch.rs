@@ -156,7 +156,7 @@ impl State {
             let is_new = !Arc::ptr_eq(&current, known);
             if is_new {
                 (agent.program, agent.is_ready) = (current, false);
-                // Only a host from `lictor init` tells a restart from a boot.
+                // Only a host from `lictor init` distinguishes a restart from a boot.
                 let boots = agent.place.machine.disk.boots();
                 self.model
                     .restart(at, std::mem::replace(&mut agent.boots, boots) != boots || !agent.is_invited);
