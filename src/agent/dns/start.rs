@@ -11,7 +11,7 @@ use lictor_dns::{CatalogState, Published};
 use lictor_raft::Raft;
 
 /// Longest time for which a starting agent waits for a current catalog. It answers from the stored one after that.
-const CATALOG_WAIT: Duration = Duration::from_secs(3);
+const CATALOG_WAIT: Duration = Duration::from_secs(2);
 /// Longest wait for the copy of the catalog. It keeps a lower index if the last writes do not concern DNS.
 const COPY_WAIT: Duration = Duration::from_millis(250);
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);

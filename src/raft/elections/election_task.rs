@@ -136,11 +136,12 @@ impl ElectionTask {
                 let vote = Vote::new_committed(term, self.network.id());
                 let applied = self.consensus.data_metrics().borrow().last_applied;
                 let applied = applied.filter(|applied| applied.leader_id.term >= term);
+                let committed = applied.map(Into::into);
                 let applied = applied.map(|applied| applied.index);
                 // Read this before the call, because later confirmations could overtake the response.
                 let confirmed = self.network.confirmed_by(server, vote);
                 let trial_millis = self.successor_trial(term).map(|limit| limit.as_millis() as u64);
-                let heartbeat = Request::Heartbeat { vote: vote.into(), applied, trial_millis };
+                let heartbeat = Request::Heartbeat { vote: vote.into(), applied, committed, trial_millis };
                 match call(server, timing.lost, heartbeat).await {
                     Ok(Response::Done(receiver)) => {
                         let lease = Duration::from_millis(receiver.lease_millis);

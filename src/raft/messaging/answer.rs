@@ -199,8 +199,9 @@ impl Responder {
                 self.consensus.trigger().elect().await.map_err(|error| error.to_string())?;
                 Ok(self.done())
             }
-            Request::Heartbeat { vote, applied, trial_millis } => {
-                self.heartbeat(vote.into(), applied, trial_millis.map(Duration::from_millis)).await
+            Request::Heartbeat { vote, applied, committed, trial_millis } => {
+                let committed = committed.map(LogId::from).filter(|entry| self.has_unapplied(*entry));
+                self.heartbeat(vote.into(), applied, committed, trial_millis.map(Duration::from_millis)).await
             }
             Request::Snapshot { vote, part, is_first, is_last } => {
                 let mut arriving = state.snapshot.lock().await;
@@ -296,16 +297,24 @@ impl Responder {
         }
     }
 
+    /// Returns whether the log certainly has an entry that is not applied yet. The leader reports each commit only once
+    /// beside its heartbeats, and a crash can lose that report.
+    fn has_unapplied(&self, entry: LogId<ServerId>) -> bool {
+        self.log.last().is_some_and(|last| last.leader_id == entry.leader_id && last.index >= entry.index)
+            && self.consensus.data_metrics().borrow().last_applied < Some(entry)
+    }
+
     /// Answers a heartbeat, also during a slow write. Otherwise slow disks would look like a lost leader or majority.
     async fn heartbeat(
         &self,
         vote: Vote<ServerId>,
         applied: Option<u64>,
+        committed: Option<LogId<ServerId>>,
         trial: Option<Duration>,
     ) -> Result<Response, String> {
         let wait = self.network.election().timing().heartbeat_answer_wait();
         let heartbeat =
-            AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
+            AppendEntriesRequest { vote, prev_log_id: committed, entries: vec![], leader_commit: committed };
         // Heartbeats must not accumulate in the queue of openraft while the disk hangs.
         let accepted = match self.log.activity().writing_for() > Some(wait) {
             true => None,

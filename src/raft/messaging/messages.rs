@@ -41,6 +41,9 @@ pub enum Request {
         /// Log index of the last entry that the leader has applied. `None` if it was just elected, so that its own
         /// catalog may lack confirmed writes.
         applied: Option<u64>,
+        /// That entry with its term. Servers before 0.3.0 do not send it.
+        #[serde(default)]
+        committed: Option<StoredLogId>,
         /// The leader cannot commit. It asks each voter for a trial with this time limit.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         trial_millis: Option<u64>,

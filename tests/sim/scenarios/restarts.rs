@@ -5,12 +5,13 @@ use serde_json::json;
 use crate::{
     simulator::{links::links, now},
     site::{Program, Site, addresses, servers, sleep, watch_closely, watch_name},
-    support::{DEADLINE, Process, machine},
+    support::{DEADLINE, Process, machine, wait_for},
 };
 
 scenarios![
     restart_and_crash_keep_instances_sessions_and_history,
     first_answers_after_a_restart_are_right_in_both_datacenters,
+    server_that_crashes_after_a_write_is_current_without_a_further_one,
     stopped_agent_fails_after_15_seconds_and_a_silent_one_sooner,
     ttl_keeps_running_across_a_restart_but_not_across_a_boot,
     changed_check_and_old_status_start_as_critical,
@@ -92,6 +93,23 @@ fn first_answers_after_a_restart_are_right_in_both_datacenters() {
             site.name
         );
         sleep(15);
+    }
+}
+
+/// The crash comes before the server has saved that the last entry of its log is committed.
+fn server_that_crashes_after_a_write_is_current_without_a_further_one() {
+    let [oak, mut elm, _yew] = servers();
+    for name in ["db", "cache", "queue"] {
+        sleep(20);
+        let body = json!({"Node": name, "Address": "192.0.2.1", "Service": {"Service": name}});
+        oak.request(&oak.token("admin"), "PUT", "/v1/catalog/register", &body.to_string());
+        let name = format!("{name}.service.consul");
+        wait_for("the service", || elm.resolve(&name).into_iter().next(), String::new);
+        elm.agent = None;
+        let start = now();
+        elm.restart();
+        assert_eq!(elm.resolve(&name).len(), 1, "{name}");
+        assert!(now() - start < 1500, "{name}: {} ms", now() - start);
     }
 }
 
