@@ -100,8 +100,9 @@ pub use query::{
 pub use read::caller::Caller;
 pub use read::failed_hosts::FailedHosts;
 pub use read::health_changes::{CatalogHealth, ChangeCause, HealthChange, Level, MergedChanges};
-pub use read::health_report::{HealthReport, REPORTED_CHECK, ReportedCause, Standing};
+pub use read::health_report::{HealthReport, REPORTED_CHECK, ReportedCause};
 pub use read::overview::{ListPart, ListRange, Overview};
+pub use read::standing::{Criteria, Reason, Standing, Verdict, judge};
 pub use read::subscribe::{Subscribe, Subscription, WakeReason, Watcher, wait_until};
 pub use read::topology::{Branch, BranchKind, Neighbour, Topology};
 pub use read::view::View;

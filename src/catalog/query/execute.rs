@@ -5,8 +5,8 @@ use std::{net::IpAddr, sync::Arc};
 
 use super::{Query, ServiceQuery};
 use crate::{
-    Access, Caller, Catalog, Check, HOST_SHUTDOWN, Health, Instance, Map, SERF_HEALTH, ServiceEntry, Text,
-    fold,
+    Access, Caller, Catalog, Check, Criteria, HOST_SHUTDOWN, Health, Instance, Map, SERF_HEALTH,
+    ServiceEntry, Text, fold,
 };
 
 /// Who runs a prepared query, and near which node.
@@ -176,7 +176,7 @@ impl ServiceQuery {
     }
 
     fn is_healthy(&self, instance: &Instance) -> bool {
-        self.health(instance) <= if self.only_passing { Health::Passing } else { Health::Unknown }
+        Criteria::Query(self).accepts(self.health(instance))
     }
 
     /// Returns the health of an instance without the checks that the query ignores.

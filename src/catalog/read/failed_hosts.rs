@@ -74,8 +74,12 @@ impl FailedHosts {
     /// Returns a copy of a service in which the instances have the health that their agents report. It shares all other
     /// chunks with the original. `None` if nothing would change.
     pub fn apply_reports(&self, service: &ServiceEntry) -> Option<ServiceEntry> {
-        let reports = &self.0.reports;
-        replace(service, reports, |instance| reports.get(&*fold(&instance.node.name))?.apply(instance))
+        replace(service, &self.0.reports, |instance| self.as_reported(instance))
+    }
+
+    /// Returns a copy of an instance with the health that its agent reports. `None` if nothing would change.
+    pub(super) fn as_reported(&self, instance: &Instance) -> Option<Instance> {
+        self.0.reports.get(&*fold(&instance.node.name))?.apply(instance)
     }
 }
 

@@ -35,19 +35,6 @@ pub enum ReportedCause {
     Withdrawal,
 }
 
-/// How willingly DNS returns an instance. The variants are sorted from the first choice to the last.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Standing {
-    #[default]
-    Healthy,
-    Failing,
-    OnFailedHost,
-    /// Its host has shut down. It is never returned, but counts as an instance that is missing.
-    ShutDown,
-    /// The instance is in maintenance, or may be. It is never returned.
-    Withdrawn,
-}
-
 /// What one agent reports about its instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthReport {
@@ -198,6 +185,11 @@ impl Check {
     pub fn is_for_report(&self) -> bool {
         self.id.starts_with(WRITTEN_FAILURE) || self.id.starts_with(WRITTEN_ABSENCE)
     }
+
+    /// Returns whether this check stands for a report that does not rule out maintenance or a removal.
+    pub(super) fn may_report_withdrawal(&self) -> bool {
+        *self.id == *REPORTED_CHECK && *self.notes != *ONLY_FAILS || self.id.starts_with(WRITTEN_ABSENCE)
+    }
 }
 
 impl Instance {
@@ -210,29 +202,6 @@ impl Instance {
     pub fn is_in_maintenance(&self) -> bool {
         let mut ids = self.all_checks().map(|check| &*check.id).filter(|id| *id != HOST_SHUTDOWN);
         ids.any(|id| id == NODE_MAINTENANCE || id.starts_with(SERVICE_MAINTENANCE))
-    }
-
-    /// Returns the standing of an instance. It may be a copy with what gossip says about it.
-    pub fn standing(&self, only_passing: bool) -> Standing {
-        if self.health <= if only_passing { Health::Passing } else { Health::Unknown } {
-            return Standing::Healthy;
-        }
-        let critical = || self.all_checks().filter(|check| check.status.health() == Health::Critical);
-        let lacks_cause = critical().any(|check| {
-            *check.id == *REPORTED_CHECK && *check.notes != *ONLY_FAILS
-                || check.id.starts_with(WRITTEN_ABSENCE)
-        });
-        // The copy of an instance on a host that has failed according to gossip is critical without such a check.
-        let is_marked = self.health == Health::Critical && critical().next().is_none();
-        if lacks_cause || self.is_in_maintenance() {
-            Standing::Withdrawn
-        } else if critical().any(|check| *check.id == *HOST_SHUTDOWN) {
-            Standing::ShutDown
-        } else if is_marked || critical().any(|check| *check.id == *SERF_HEALTH) {
-            Standing::OnFailedHost
-        } else {
-            Standing::Failing
-        }
     }
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod failed_hosts;
 pub(crate) mod health_changes;
 pub(crate) mod health_report;
 pub(crate) mod overview;
+pub(crate) mod standing;
 pub(crate) mod subscribe;
 pub(crate) mod topology;
 pub(crate) mod view;

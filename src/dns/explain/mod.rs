@@ -30,7 +30,7 @@ use crate::{
     select::part::Gathered,
     stats::QueryKind,
 };
-use lictor_catalog::{Check, Exclusion, Instance, REPORTED_CHECK, View as Reader, output_or_reason};
+use lictor_catalog::{Check, Instance, REPORTED_CHECK, View as Reader, output_or_reason};
 
 pub use connection::{Condition, ConditionStatus, ExplainedConnection};
 pub use explanation::{ExplainedCheck, ExplainedInstance, Explanation};
@@ -218,7 +218,9 @@ impl Explanation {
             listed.drain(left_out.min(INSTANCES_MAX - answered)..left_out);
             listed.truncate(INSTANCES_MAX);
         }
-        let healthy = listed.iter().filter(|(.., result)| !matches!(result, InstanceResult::Excluded(_)));
+        let healthy = listed.iter().filter(|(.., result)| {
+            !matches!(result, InstanceResult::Excluded(_) | InstanceResult::Unhealthy(_))
+        });
         self.notes
             .extend(healthy.filter_map(|(_, _, instance, _)| report_note(instance)).take(REPORT_NOTES_MAX));
         let name = Name::new(query.name);
@@ -300,7 +302,7 @@ impl From<&Check> for ExplainedCheck {
 /// Returns the position of instances in the list: those that an operator should look at come first.
 fn rank(result: &InstanceResult) -> usize {
     match result {
-        InstanceResult::Excluded(Exclusion::Unhealthy) | InstanceResult::HostFailed => 0,
+        InstanceResult::Unhealthy(_) => 0,
         InstanceResult::Hidden => 1,
         InstanceResult::NoRecord | InstanceResult::HostNotUsed | InstanceResult::HostNotResolved => 2,
         InstanceResult::Excluded(_) | InstanceResult::OutsideSubsets | InstanceResult::OutsideArea(_) => 3,

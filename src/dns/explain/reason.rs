@@ -6,10 +6,7 @@ use crate::{
     settings::Settings,
     zones::type_name,
 };
-use lictor_catalog::{
-    Check, Exclusion, HOST_SHUTDOWN, Health, Instance, NODE_MAINTENANCE, REPORTED_CHECK, SERF_HEALTH,
-    SERVICE_MAINTENANCE, Text,
-};
+use lictor_catalog::{Check, Exclusion, Health, Instance, REPORTED_CHECK, Reason, Text, Verdict};
 
 const UNCONFIRMED: &str = "the servers have not confirmed that";
 
@@ -32,23 +29,18 @@ impl ReasonContext<'_> {
     /// Returns the reason, and the check that is the cause. `address` is the address of the instance.
     pub fn reason<'i>(
         &self,
-        instance: &'i Instance,
-        result: &InstanceResult,
+        instance: &Instance,
+        result: &'i InstanceResult,
         address: &str,
     ) -> (String, Option<&'i Check>) {
         let kind = type_name(self.qtype);
         let text = match result {
             InstanceResult::Answered => return ("answered".into(), None),
-            InstanceResult::Excluded(Exclusion::Unhealthy) => {
-                let cause = self.cause(instance);
-                let text = cause.map_or("it is not healthy".into(), |check| self.unhealthy(instance, check));
-                return (format!("left out: {text}"), cause.filter(|check| *check.id != *REPORTED_CHECK));
+            InstanceResult::Unhealthy(verdict) => {
+                let stored = verdict.check.as_deref().filter(|_| verdict.reason != Some(Reason::Report));
+                return (format!("left out: {}", unhealthy(instance, verdict)), stored);
             }
             InstanceResult::Excluded(exclusion) => excluded(instance, exclusion),
-            InstanceResult::HostFailed => format!(
-                "its node {} has failed or left according to the gossip of this agent; {UNCONFIRMED}",
-                instance.node.name
-            ),
             InstanceResult::NotChosen if !self.is_successful => "the query failed".into(),
             InstanceResult::NotChosen if self.finding.target.is_some() && self.answered == 0 => {
                 "this response comes from another target of the traffic rules".into()
@@ -76,51 +68,6 @@ impl ReasonContext<'_> {
         (format!("left out: {text}"), None)
     }
 
-    /// Returns the check because of which an instance is not healthy enough.
-    fn cause<'i>(&self, instance: &'i Instance) -> Option<&'i Check> {
-        let query = self.finding.query.as_ref().map(|query| &query.service);
-        let worst = if self.is_only_passing() { Health::Passing } else { Health::Unknown };
-        let checks = instance.all_checks().filter(|check| query.is_none_or(|query| query.counts(check)));
-        let failing = checks.filter(|check| check.status.health() > worst);
-        let importance = |check: &&Check| {
-            let is_general = [NODE_MAINTENANCE, SERF_HEALTH, HOST_SHUTDOWN].contains(&&*check.id);
-            (is_general, check.id.starts_with(SERVICE_MAINTENANCE), check.status.health())
-        };
-        let more_important = |best, check| if importance(&check) > importance(&best) { check } else { best };
-        failing.map(|check| &**check).reduce(more_important)
-    }
-
-    fn is_only_passing(&self) -> bool {
-        match &self.finding.query {
-            Some(query) => query.service.only_passing,
-            None => {
-                self.settings.only_passing || self.finding.target.as_ref().is_some_and(|it| it.only_passing)
-            }
-        }
-    }
-
-    fn unhealthy(&self, instance: &Instance, check: &Check) -> String {
-        let name = check.name_or_id();
-        match &*check.id {
-            NODE_MAINTENANCE => format!("its node {} is in maintenance mode", instance.node.name),
-            HOST_SHUTDOWN => format!("its node {} has shut down", instance.node.name),
-            id if id.starts_with(SERVICE_MAINTENANCE) => "it is in maintenance mode".into(),
-            SERF_HEALTH => format!("its node {} has failed", instance.node.name),
-            REPORTED_CHECK if check.status.health() < Health::Critical => {
-                format!(
-                    "its agent reports by gossip that it has a warning, and only_passing is set; {UNCONFIRMED}"
-                )
-            }
-            REPORTED_CHECK => format!(
-                "its agent reports by gossip that it is critical, in maintenance or removed; {UNCONFIRMED}"
-            ),
-            _ if check.status.health() < Health::Critical => {
-                format!("the check \"{name}\" is {}, and only_passing is set", check.status)
-            }
-            _ => format!("the check \"{name}\" is critical"),
-        }
-    }
-
     fn not_chosen(&self) -> String {
         let (answered, healthy, limit) = (self.answered, self.healthy, self.settings.a_record_limit);
         let is_near = self.finding.query.as_ref().is_some_and(|query| !query.service.near.is_empty());
@@ -140,6 +87,34 @@ pub fn report_note(instance: &Instance) -> Option<String> {
     let check = instance.checks.iter().find(|check| *check.id == *REPORTED_CHECK)?;
     let (node, id, status) = (&instance.node.name, instance.service.id_or_name(), &check.status);
     Some(format!("the agent of {node} reports by gossip that {id} has the status {status}; {UNCONFIRMED}"))
+}
+
+fn unhealthy(instance: &Instance, verdict: &Verdict) -> String {
+    let node = &instance.node.name;
+    let name = verdict.check.as_ref().map(|check| check.name_or_id().to_string()).unwrap_or_default();
+    let warning =
+        verdict.check.as_ref().map(|check| &check.status).filter(|status| status.health() < Health::Critical);
+    match (verdict.reason.unwrap_or(Reason::Check), warning) {
+        (Reason::ShutDown, _) => format!("its node {node} has shut down"),
+        (Reason::NodeInMaintenance, _) => format!("its node {node} is in maintenance mode"),
+        (Reason::HostFailed, _) => format!("its node {node} has failed"),
+        (Reason::InMaintenance, _) => "it is in maintenance mode".into(),
+        (Reason::Report, Some(_)) => {
+            format!(
+                "its agent reports by gossip that it has a warning, and only_passing is set; {UNCONFIRMED}"
+            )
+        }
+        (Reason::Report, None) => {
+            format!(
+                "its agent reports by gossip that it is critical, in maintenance or removed; {UNCONFIRMED}"
+            )
+        }
+        (Reason::Check, Some(status)) => format!("the check \"{name}\" is {status}, and only_passing is set"),
+        (Reason::Check, None) => format!("the check \"{name}\" is critical"),
+        (Reason::HostFailedInGossip, _) => {
+            format!("its node {node} has failed or left according to the gossip of this agent; {UNCONFIRMED}")
+        }
+    }
 }
 
 fn excluded(instance: &Instance, exclusion: &Exclusion) -> String {

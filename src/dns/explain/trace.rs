@@ -15,11 +15,11 @@ use crate::{
     },
     respond::{
         AddressKind, AnswerContext, DatacenterLabels, Lookup, Name, NamePart, address, answer::wanted_tags,
-        prepared::ignores_failed_hosts,
     },
 };
 use lictor_catalog::{
-    Access, Catalog, DnsRoute, DnsTarget, Exclusion, Instance, Query, Standing, Text, View, fold,
+    Access, Catalog, Criteria, DnsRoute, DnsTarget, Exclusion, Instance, Query, Standing, Text, Verdict,
+    View, fold,
 };
 
 /// Receives the data from which a responder builds a response.
@@ -104,8 +104,7 @@ pub enum Subject {
 pub enum InstanceResult {
     Answered,
     Excluded(Exclusion),
-    /// Gossip says that its host has failed, but the catalog does not say so yet.
-    HostFailed,
+    Unhealthy(Verdict),
     /// The response has no space for all instances, and contains others.
     NotChosen,
     /// The instance has no record of the queried type.
@@ -208,32 +207,32 @@ impl Trace {
         let Some(reader) = &self.reader else { return };
         finding.has_reasons = true;
         let query = finding.query.clone();
-        let uses_gossip = !query.as_deref().is_some_and(ignores_failed_hosts);
-        let mut instances = candidates(reader, context, lookup, query);
-        for (instance, exclusion) in instances.iter_mut().filter(|_| self.is_by_policy) {
-            let is_returned = instance.standing(context.is_only_passing()) <= self.worst;
-            exclusion.take_if(|exclusion| is_returned && *exclusion == Exclusion::Unhealthy);
-        }
+        let criteria = query.as_ref().map_or(context.criteria(), |query| Criteria::Query(&query.service));
+        let mut instances = candidates(reader, context, lookup, query.clone());
         let mut outside = Vec::new();
         if let Some(is_member) = context.target.filter(|it| !it.is_undefined).map(DnsTarget::selector) {
             (instances, outside) = instances.into_iter().partition(|(instance, _)| is_member(instance));
         }
-        let mut eligible = instances
+        let matching = instances
             .iter()
-            .filter(|(it, exclusion)| exclusion.is_none() && is_known(reader, context, it))
-            .peekable();
-        let keeps_failed = uses_gossip
-            && !context.is_former
-            && !self.is_by_policy
-            && eligible.peek().is_some()
-            && eligible.all(|(it, _)| context.is_on_failed_host(it));
+            .filter(|(instance, exclusion)| exclusion.is_none() && is_known(reader, context, instance));
+        let matching: Vec<&Instance> = matching.map(|(instance, _)| &**instance).collect();
+        let keeps_failed = !self.is_by_policy
+            && context.needs_last_resort(matching.iter().copied(), criteria)
+            && matching.iter().any(|instance| context.judge(instance, criteria).is_last_resort());
         finding.has_only_failed_hosts = keeps_failed;
         let (mut found, mut has_unreadable) = (Vec::new(), false);
         // A local token is not valid in other datacenters.
         let is_local_token = reader.authorization().is_some_and(|reader| reader.token().is_local);
         let is_valid = context.is_in_own_datacenter() || !is_local_token;
         finding.may_have_unreadable |= !is_valid;
-        for (instance, _) in instances.iter().filter(|(_, exclusion)| exclusion.is_none()) {
+        let may_be_returned = |instance: &Instance| {
+            let verdict = context.judge(instance, criteria);
+            verdict.standing <= self.worst || verdict.is_last_resort()
+        };
+        for (instance, _) in
+            instances.iter().filter(|(instance, exclusion)| exclusion.is_none() && may_be_returned(instance))
+        {
             finding.may_have_unreadable |= !reader.has_instance(instance);
             finding
                 .hosts
@@ -243,10 +242,6 @@ impl Trace {
         if let Lookup::Service { service, .. } | Lookup::Connect(service) = lookup
             && !self.is_by_policy
         {
-            let matching = instances.iter().filter(|(it, exclusion)| {
-                matches!(exclusion, None | Some(Exclusion::Unhealthy)) && is_known(reader, context, it)
-            });
-            let matching: Vec<&Instance> = matching.map(|(instance, _)| &**instance).collect();
             let choice = context.choose_area(&context.text(service), &matching);
             // The reason has the numbers of instances.
             let readable = matching.iter().filter(|it| is_valid && reader.has_instance(it)).count();
@@ -254,13 +249,10 @@ impl Trace {
             area = choice.area().map(|area| (area, Text::from(area.to_string())));
         }
         for (instance, exclusion) in instances {
-            // A policy returns an instance with a failing check even if gossip says that its host has failed.
-            let is_added =
-                self.is_by_policy && (self.worst == Standing::OnFailedHost || !context.is_healthy(&instance));
+            let verdict = context.judge(&instance, criteria);
+            let is_returned = verdict.standing <= self.worst || keeps_failed && verdict.is_last_resort();
             let result = match exclusion {
-                None if uses_gossip && !keeps_failed && !is_added && context.is_on_failed_host(&instance) => {
-                    InstanceResult::HostFailed
-                }
+                None if !is_returned => InstanceResult::Unhealthy(verdict),
                 exclusion => {
                     self.result(reader, context, &as_answered(&instance, port.as_deref()), exclusion)
                 }
@@ -421,15 +413,15 @@ impl Trace {
 impl Finding {
     /// Returns the number of instances that are healthy, and that the DNS server may read.
     fn healthy(&self) -> usize {
-        use InstanceResult::{Excluded, Hidden, HostFailed, OutsideSubsets};
+        use InstanceResult::{Excluded, Hidden, OutsideSubsets, Unhealthy};
         self.instances
             .iter()
-            .filter(|(_, it)| !matches!(it, Excluded(_) | Hidden | HostFailed | OutsideSubsets))
+            .filter(|(_, it)| !matches!(it, Excluded(_) | Hidden | Unhealthy(_) | OutsideSubsets))
             .count()
     }
 }
 
-/// Returns the instances of the queried service, and why the response cannot contain them.
+/// Returns the instances of the queried service, and which condition of the name they fail, apart from health.
 fn candidates(
     reader: &View,
     context: &AnswerContext,
@@ -458,16 +450,20 @@ fn candidates(
         None => Conditions::Tags(wanted_tags(entry, tag.map(|tag| context.text(tag)).as_deref())),
     };
     let reported = catalog.service_by(access, &service).map(|entry| match &conditions {
-        Conditions::Query(query) => context.reported_for(query, entry),
-        Conditions::Tags(_) => context.reported(entry),
+        Conditions::Query(query) => context.reported(entry, Criteria::Query(&query.service)),
+        Conditions::Tags(_) => context.reported(entry, context.criteria()),
     });
     let all = reported.iter().flat_map(|entry| entry.instances());
     let exclusion = |instance: &Instance| match (&port, &conditions) {
         (Some(port), _) if instance.service.ports.named(port).is_none() => {
             Some(Exclusion::MissingPort(port.as_str().into()))
         }
-        (_, Conditions::Tags(tags)) => context.exclusion(instance, tags),
-        (_, Conditions::Query(query)) => query.service.exclusion(instance),
+        (_, Conditions::Tags(tags)) => {
+            tags.iter().find(|tag| !instance.has_tag(tag)).cloned().map(Exclusion::MissingTag)
+        }
+        (_, Conditions::Query(query)) => {
+            query.service.exclusion(instance).filter(|exclusion| *exclusion != Exclusion::Unhealthy)
+        }
     };
     all.map(|instance| (instance.clone(), exclusion(instance))).collect()
 }

@@ -7,7 +7,7 @@ use super::{
     table::{ServiceData, Source, Table},
 };
 use crate::respond::AddressKind;
-use lictor_catalog::{Catalog, Health, ServiceEntry};
+use lictor_catalog::{Catalog, Criteria, ServiceEntry};
 
 /// Returns the candidates of a service with the coordinates that their nodes have in `catalog`.
 pub fn layout(
@@ -22,10 +22,10 @@ pub fn layout(
     if let Some(layout) = slot.load_full().filter(|layout| layout.is_current(catalog)) {
         return layout;
     }
-    let worst = if only_passing { Health::Passing } else { Health::Unknown };
+    let criteria = Criteria::AllChecks { only_passing };
     let candidates = service.chunks().iter().enumerate().flat_map(|(number, chunk)| {
         let table = Table::for_chunk(chunk, addresses);
-        let healthy = chunk.instances().iter().enumerate().filter(move |(_, it)| it.health <= worst);
+        let healthy = chunk.instances().iter().enumerate().filter(move |(_, it)| criteria.accepts(it.health));
         healthy.filter_map(move |(position, instance)| {
             let (chunk, position) = (number as u32, position as u16);
             let record = table.record(position);

@@ -1,9 +1,8 @@
 //! Decides what responses contain while the servers are down, or have lost their data.
 
-mod corrections;
-pub(crate) mod failed_hosts;
+mod evidence;
 pub(crate) mod former;
 pub(crate) mod freshness;
-pub(crate) mod reports;
 
+pub(crate) use evidence::Candidates;
 pub use freshness::{CatalogState, Freshness};

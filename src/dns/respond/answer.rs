@@ -9,7 +9,7 @@ use super::{
     name::{labels_of, unescaped},
 };
 use crate::protocol::{Answer, Data, Ede, Item, Owner, Record, message::kind, wire::name_of};
-use lictor_catalog::{Access, DnsTarget, Exclusion, Instance, Node, NodeEntry, ServiceEntry, Text, fold};
+use lictor_catalog::{Access, DnsTarget, Instance, Node, NodeEntry, ServiceEntry, Text, fold};
 
 const NO_SUCH_DATACENTER: Ede = Ede { code: 0, text: "no datacenter has this name" };
 /// Maximum number of name servers in a response.
@@ -63,7 +63,7 @@ impl AnswerContext<'_> {
         let Some(entry) = self.catalog.service(&self.text(service)) else {
             return if service.is_protocol(self.name) { self.no_data() } else { self.no_such_name() };
         };
-        let entry = &*self.reported(entry);
+        let entry = &*self.reported(entry, self.criteria());
         let copy = port.map(|port| self.with_port(entry, port, &|_| true));
         let entry = copy.as_ref().unwrap_or(entry);
         let tag = tag.map(|tag| self.text(tag));
@@ -89,15 +89,15 @@ impl AnswerContext<'_> {
         random: &mut fastrand::Rng,
     ) -> Answer {
         let Some(entry) = self.catalog.service(&target.service) else { return self.none_healthy(false) };
-        let entry = &*self.reported(entry);
+        let entry = &*self.reported(entry, self.criteria());
         // Filters see the default port.
         let is_in_subset = target.selector();
         let copy = port.map(|port| self.with_port(entry, port, &is_in_subset));
         let entry = copy.as_ref().unwrap_or(entry);
         let is_member = |instance: &Instance| copy.is_some() || is_in_subset(instance);
         let mut healthy: Vec<&Instance> =
-            entry.instances().map(|it| &**it).filter(|it| self.is_healthy(it) && is_member(it)).collect();
-        self.leave_out_failed(&mut healthy);
+            entry.instances().map(|it| &**it).filter(|it| is_member(it)).collect();
+        self.keep_answered(&mut healthy, self.criteria());
         self.keep_preferred(service, entry, &is_member, &mut healthy);
         if healthy.is_empty() {
             return self.none_healthy(true);
@@ -124,15 +124,9 @@ impl AnswerContext<'_> {
     /// Returns the instances of a service that a response may contain. Also returns whether others have the tags, but
     /// are not healthy.
     fn select<'e>(&self, entry: &'e ServiceEntry, tags: &[Text]) -> (Vec<&'e Instance>, bool) {
-        let (mut healthy, mut has_unhealthy) = (Vec::new(), false);
-        for instance in entry.instances() {
-            match self.exclusion(instance, tags) {
-                None => healthy.push(&**instance),
-                Some(Exclusion::Unhealthy) => has_unhealthy = true,
-                Some(_) => {}
-            }
-        }
-        has_unhealthy |= self.leave_out_failed(&mut healthy);
+        let tagged = entry.instances().filter(|instance| tags.iter().all(|tag| instance.has_tag(tag)));
+        let mut healthy = Vec::from_iter(tagged.map(|instance| &**instance));
+        let has_unhealthy = self.keep_answered(&mut healthy, self.criteria());
         (healthy, has_unhealthy)
     }
 
@@ -154,20 +148,13 @@ impl AnswerContext<'_> {
         }
     }
 
-    /// Returns why a response cannot contain an instance of the queried service. `None` if it can.
-    pub fn exclusion(&self, instance: &Instance, tags: &[Text]) -> Option<Exclusion> {
-        let missing = tags.iter().find(|tag| !instance.has_tag(tag));
-        let missing = missing.map(|tag| Exclusion::MissingTag(tag.clone()));
-        missing.or_else(|| (!self.is_healthy(instance)).then_some(Exclusion::Unhealthy))
-    }
-
     /// Returns the instances that accept mesh connections for a service: its connect-native instances and its
     /// proxies.
     fn connect(&self, service: &NamePart, random: &mut fastrand::Rng) -> Answer {
         let Some(entry) = self.catalog.service_by(Access::Mesh, &self.text(service)) else {
             return self.no_such_name();
         };
-        let entry = &*self.reported(entry);
+        let entry = &*self.reported(entry, self.criteria());
         let (mut healthy, has_unhealthy) = self.select(entry, &[]);
         self.keep_preferred(service, entry, &|_| true, &mut healthy);
         if healthy.is_empty() {

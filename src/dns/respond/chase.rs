@@ -142,17 +142,11 @@ impl AnswerContext<'_> {
             });
             return drawn.unwrap_or_else(|| self.no_data());
         }
-        let reported = self.find_service(lookup, &mut texts).map(|service| self.reported(service));
-        let service = reported.as_deref();
-        let subset = self.subset(service);
-        let Some(service) = subset.as_deref().or(service) else { return self.answer(lookup, random) };
-        let service = fast::at_port(service, self.name, lookup);
-        let marked = self.mark_failed(Some(service));
-        let preferred = self.preferred(Some(service), marked.as_ref(), &texts);
-        let (service, marked) = preferred.as_deref().map_or((service, marked.as_ref()), |near| (near, None));
-        let wanted = self.wanted(&texts[0], &texts[1]);
-        let draw = |service| fast::draw(service, &wanted, kind, self.addresses, instances_max, random);
-        self.drawn_answer(self.draw_living(service, marked, draw), wanted.ttl_secs)
+        let Some(service) = self.find_service(lookup, &mut texts) else { return self.answer(lookup, random) };
+        let drawn = self.draw_for_service(service, lookup, &texts, |service, wanted| {
+            fast::draw(service, wanted, kind, self.addresses, instances_max, random)
+        });
+        drawn.unwrap_or_else(|| self.no_data())
     }
 
     /// Returns the response of the first target that has a healthy instance. Other datacenters need a replica.

@@ -11,6 +11,7 @@ use super::{
 use crate::{
     authority::NEGATIVE_TTL_SECS,
     fast,
+    outage::Candidates,
     protocol::{
         Answer, Data, Ede, Item, NAME_BYTES_MAX, Owner, Rcode, Record, UnresolvedHost, message::kind,
         wire::name_of,
@@ -19,7 +20,7 @@ use crate::{
     settings::Settings,
     zones::StaticZones,
 };
-use lictor_catalog::{Access, Catalog, DnsTarget, FailedHosts, Health, Instance, Node, Query, ServiceEntry};
+use lictor_catalog::{Access, Catalog, DnsTarget, FailedHosts, Instance, Node, Query, ServiceEntry};
 
 const SVCB: u16 = 64;
 const HTTPS: u16 = 65;
@@ -93,11 +94,25 @@ impl<'a> AnswerContext<'a> {
         self.catalog.service_by(access, name).map(|entry| &**entry)
     }
 
-    /// Returns the instances of a service that belong to the target. `None` if all do.
+    /// Calls `draw` with the instances for the name of a service. Returns the response, unless `draw` has written it.
+    /// `texts` has the queried service and tag.
     #[inline]
-    pub fn subset(&self, service: Option<&ServiceEntry>) -> Option<fast::Selected<ServiceEntry>> {
-        let target = self.target.filter(|target| !target.filter.is_empty())?;
-        Some(fast::subset(service?, fast::Selection::Target(target)))
+    pub(crate) fn draw_for_service(
+        &self,
+        service: &ServiceEntry,
+        lookup: &Lookup,
+        texts: &[String; 2],
+        mut draw: impl for<'s> FnMut(&'s ServiceEntry, &fast::Wanted) -> fast::Outcome<'s>,
+    ) -> Option<Answer> {
+        let wanted = self.wanted(&texts[0], &texts[1]);
+        self.with_candidates(service, Some(lookup), self.criteria(), |candidates| {
+            let near = self.preferred(candidates.judged, texts);
+            match near.as_deref().map_or(candidates, Candidates::only).draw(|service| draw(service, &wanted))
+            {
+                fast::Outcome::Written { .. } => None,
+                outcome => Some(self.drawn_answer(outcome, wanted.ttl_secs)),
+            }
+        })
     }
 
     /// Returns what the name of a service asks of its instances. Both texts are in lower case.
@@ -149,12 +164,6 @@ impl AnswerContext<'_> {
         // Records of other types come from a single host, so all of them are needed.
         let is_choice = matches!(self.qtype, kind::A | kind::AAAA | kind::ANY | kind::SRV);
         Answer { is_choice, ..answer }
-    }
-
-    /// Returns whether responses may contain this instance. Critical instances are never healthy.
-    pub fn is_healthy(&self, instance: &Instance) -> bool {
-        let worst = if self.is_only_passing() { Health::Passing } else { Health::Unknown };
-        instance.health <= worst
     }
 
     /// Returns the different IP addresses of the requested type. If there are none, returns the host names

@@ -11,7 +11,7 @@ use crate::{
     fast,
     protocol::{Answer, Ede, Rcode},
 };
-use lictor_catalog::{Caller, Instance, Query, QueryNotFound, SERF_HEALTH, ServiceEntry, Source, fold};
+use lictor_catalog::{Caller, Criteria, Instance, Query, QueryNotFound, ServiceEntry, Source, fold};
 
 const TEMPLATE_BY_ID: Ede = Ede { code: 0, text: "a query template can only be executed by name, not by ID" };
 
@@ -63,11 +63,10 @@ impl<'a> AnswerContext<'a> {
         let caller = Caller { node: self.agent_node().into(), address: self.source, ..Caller::default() };
         let source = Source { caller, near: "" };
         let service = self.catalog.service_by(query.service.access(), &fold(&query.service.service));
-        let service = service.map(|service| self.reported_for(&query, service));
+        let criteria = Criteria::Query(&query.service);
+        let service = service.map(|service| self.reported(service, criteria));
         let mut found = self.catalog.execute_on(service.as_deref(), &query, &source, random, |_| true);
-        if !ignores_failed_hosts(&query) {
-            found.has_unhealthy |= self.leave_out_failed(&mut found.instances);
-        }
+        found.has_unhealthy |= self.keep_answered(&mut found.instances, criteria);
         if found.instances.is_empty() {
             return self.none_healthy(found.has_unhealthy);
         }
@@ -89,17 +88,14 @@ impl<'a> AnswerContext<'a> {
         let Some(service) = self.catalog.service_by(conditions.access(), &fold(&conditions.service)) else {
             return Some(self.none_healthy(false));
         };
-        let service = &*self.reported_for(query, service);
-        let subset =
-            (!conditions.selects_all()).then(|| fast::subset(service, fast::Selection::Query(conditions)));
-        let service: &ServiceEntry = subset.as_deref().unwrap_or(service);
-        let marked = self.mark_failed(Some(service).filter(|_| !ignores_failed_hosts(query)));
         let (only_passing, ttl_secs) = (conditions.only_passing, self.query_ttl_secs(query));
         let wanted = fast::Wanted { tag: "", only_passing, ttl_secs, origin: self.origin(query) };
-        match self.draw_living(service, marked.as_ref(), |service| draw(service, &wanted)) {
-            fast::Outcome::Written { .. } => None,
-            outcome => Some(self.drawn_answer(outcome, ttl_secs)),
-        }
+        self.with_candidates(service, None, Criteria::Query(conditions), |candidates| {
+            match candidates.draw(|service| draw(service, &wanted)) {
+                fast::Outcome::Written { .. } => None,
+                outcome => Some(self.drawn_answer(outcome, ttl_secs)),
+            }
+        })
     }
 
     /// Returns whether this catalog has the coordinate from which a prepared query with `Near` sorts its instances.
@@ -139,9 +135,4 @@ impl ServiceQuery<'_, '_> {
             scoped.write_wanted(service, wanted, writer, random, out)
         })
     }
-}
-
-/// Returns whether a prepared query also finds instances on failed hosts.
-pub fn ignores_failed_hosts(query: &Query) -> bool {
-    query.service.ignore_checks.as_ref().is_some_and(|ids| ids.iter().any(|id| **id == *SERF_HEALTH))
 }

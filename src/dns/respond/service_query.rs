@@ -2,7 +2,6 @@
 
 use super::{
     AnswerContext, Lookup, ResponseLimits,
-    context::secs,
     request::{STALE, STALE_TTL_SECS},
 };
 use crate::{
@@ -22,7 +21,7 @@ pub struct ServiceQuery<'a, 'q> {
     pub stale: bool,
 }
 
-impl<'a> ServiceQuery<'a, '_> {
+impl ServiceQuery<'_, '_> {
     /// Writes the response from the tables of the service or the prepared query, and returns `None`. If the tables are
     /// not sufficient, returns the answer instead.
     #[inline]
@@ -35,43 +34,17 @@ impl<'a> ServiceQuery<'a, '_> {
         random: &mut fastrand::Rng,
         out: &mut Vec<u8>,
     ) -> Option<Answer> {
-        let context = self.context;
-        let reported = service.map(|service| context.reported(service));
-        let service = reported.as_deref();
-        let subset = context.subset(service);
-        let service =
-            subset.as_deref().or(service).map(|service| fast::at_port(service, context.name, lookup));
-        let marked = context.mark_failed(service);
-        let preferred = context.preferred(service, marked.as_ref(), texts);
-        let (service, marked) =
-            preferred.as_deref().map_or((service, marked.as_ref()), |near| (Some(near), None));
-        let write = |service| self.write(service, texts, writer, random, out);
-        match (service.map(|service| context.draw_living(service, marked, write)), prepared) {
-            (Some(fast::Outcome::Written { .. }), _) => None,
-            (Some(outcome), _) => {
-                Some(context.drawn_answer(outcome, secs(context.settings.service_ttl.for_service(&texts[0]))))
-            }
+        match (service, prepared) {
+            (Some(service), _) => self.context.draw_for_service(service, lookup, texts, |service, wanted| {
+                self.write_wanted(service, wanted, writer, random, out)
+            }),
             (None, Some(prepared)) => self.write_prepared(prepared, writer, random, out),
-            (None, None) => Some(context.answer(lookup, random)),
+            (None, None) => Some(self.context.answer(lookup, random)),
         }
     }
 
     /// Writes the whole response to `out` from precomputed records. If that is not possible, returns what
-    /// [`AnswerContext::drawn_answer`] needs to build the response. `name` and `tag` are in lower case. `tag`
-    /// is empty if the query has none.
-    #[inline]
-    pub fn write(
-        &self,
-        service: &'a ServiceEntry,
-        [name, tag]: &[String; 2],
-        writer: &mut fast::Writer,
-        random: &mut fastrand::Rng,
-        out: &mut Vec<u8>,
-    ) -> fast::Outcome<'a> {
-        self.write_wanted(service, &self.context.wanted(name, tag), writer, random, out)
-    }
-
-    /// Does the same as [`ServiceQuery::write`] for the name of a service or of a prepared query.
+    /// [`AnswerContext::drawn_answer`] needs to build the response.
     #[inline]
     pub fn write_wanted<'s>(
         &self,

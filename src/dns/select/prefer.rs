@@ -12,18 +12,17 @@ pub struct Choice<'a>(Vec<(Area<'a>, Count)>);
 
 impl<'a> AnswerContext<'a> {
     /// Returns the copy of a service with the instances in the first sufficient area. `None` for the whole datacenter.
-    /// `marked` is the result of [`AnswerContext::mark_failed`]. `texts` has the queried service and tag.
+    /// `texts` has the queried service and tag.
     #[inline]
     pub(crate) fn preferred(
         &self,
-        service: Option<&ServiceEntry>,
-        marked: Option<&fast::Marked>,
+        service: &ServiceEntry,
         texts: &[String; 2],
     ) -> Option<fast::Selected<ServiceEntry>> {
         if self.settings.prefer.is_empty() {
             return None;
         }
-        self.first_sufficient(marked.and_then(fast::Marked::service).or(service)?, texts)
+        self.first_sufficient(service, texts)
     }
 
     fn first_sufficient(
@@ -45,7 +44,7 @@ impl<'a> AnswerContext<'a> {
             let mut count = Count::default();
             for instance in matching.iter().filter(|instance| area.contains(instance)) {
                 count.total += 1;
-                count.healthy += usize::from(self.is_healthy(instance) && !self.is_on_failed_host(instance));
+                count.healthy += usize::from(self.judge(instance, self.criteria()).is_healthy());
             }
             tried.push((area, count));
             if count.is_sufficient() {

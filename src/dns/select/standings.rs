@@ -72,10 +72,9 @@ impl AnswerContext<'_> {
         read: impl FnOnce(&ServiceEntry, &[String; 2]) -> T,
     ) -> Option<T> {
         let mut texts = <[String; 2]>::default();
-        let reported = self.reported(self.find_service(lookup, &mut texts)?);
-        let subset = self.subset(Some(&*reported));
-        let service = fast::at_port(subset.as_deref().unwrap_or(&*reported), self.name, lookup);
-        let marked = self.mark_failed(Some(service));
-        Some(read(marked.as_ref().and_then(fast::Marked::service).unwrap_or(service), &texts))
+        let service = self.find_service(lookup, &mut texts)?;
+        Some(self.with_candidates(service, Some(lookup), self.criteria(), |candidates| {
+            read(candidates.judged, &texts)
+        }))
     }
 }
