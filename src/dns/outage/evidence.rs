@@ -8,7 +8,7 @@ use std::ops::Deref;
 use crate::{
     fast,
     respond::{AnswerContext, Lookup},
-    select::Rules,
+    select::{Rules, rules::Splits},
 };
 use lictor_catalog::{Criteria, FailedHosts, Instance, ServiceEntry, Verdict, fold, judge};
 
@@ -112,8 +112,9 @@ impl AnswerContext<'_> {
         match (lookup, rules) {
             // The response may come from one target because another one has lost its instances.
             (_, Some(rules)) => rules
-                .steps()
-                .any(|(target, datacenter)| datacenter.is_none() && is_name_changed(&target.service)),
+                .sources(Splits::All)
+                .filter_map(|source| source.target.filter(|_| source.datacenter.is_none()))
+                .any(|target| is_name_changed(&target.service)),
             (Lookup::Query(part), _) => self.find_query(part, &mut texts[0]).is_ok_and(|query| {
                 let service = self.catalog.service_by(query.service.access(), &fold(&query.service.service));
                 service.is_some_and(|service| is_changed(service))

@@ -12,7 +12,7 @@ use crate::{
         Answer, Data, Ede, HostRecords, Item, Owner, Rcode, Record, UnresolvedHost, message::kind,
         record::TARGET_ADDRESSES_MAX,
     },
-    select::{Rules, datacenters::Datacenter},
+    select::{Rules, datacenters::Datacenter, planner::Readable, rules::Splits},
     zones::{Found, RecordSet, StaticZones},
 };
 use lictor_catalog::Catalog;
@@ -157,32 +157,25 @@ impl AnswerContext<'_> {
         instances_max: usize,
         random: &mut fastrand::Rng,
     ) -> Answer {
-        let (mut order, mut otherwise) = (rules.order(random), self.none_healthy(true));
-        while let Some((target, datacenter)) = order.next(random) {
-            let context = AnswerContext { target: Some(target), ..*self };
-            let answer = match datacenter.map(|name| self.others.get(name)) {
+        let mut sources =
+            Readable::new(rules.sources(Splits::Drawn(random.u64(..))), self.others, self.rights, true);
+        for (source, elsewhere) in &mut sources {
+            let context = AnswerContext { target: source.target, ..*self };
+            let mut answer = match elsewhere.map(|other| (other, other.catalog.load_full())) {
                 None => context.draw(lookup, instances_max, random),
-                Some(None) => continue,
-                Some(Some(other)) => {
-                    other.queries.add(1);
-                    let replica = other.catalog.load();
-                    let Some(catalog) = replica.as_deref().filter(|_| self.rights.may_use_replicas()) else {
-                        otherwise = without_replica();
-                        continue;
-                    };
-                    let mut answer =
-                        context.in_datacenter(other, catalog).draw(lookup, instances_max, random);
-                    if other.freshness.get() != CatalogState::Current {
-                        mark_stale(&mut answer);
-                    }
-                    answer
+                Some((other, Some(replica))) => {
+                    context.in_datacenter(other, &replica).draw(lookup, instances_max, random)
                 }
+                Some((_, None)) => continue,
             };
+            if elsewhere.is_some_and(|other| other.freshness.get() != CatalogState::Current) {
+                mark_stale(&mut answer);
+            }
             if answer.rcode.is_none() {
                 return answer;
             }
         }
-        otherwise
+        if sources.remote.is_empty() { self.none_healthy(true) } else { without_replica() }
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
         AA, Answer, Ede, QUESTION_AT, Query, Rcode, ResponseWriter, message::kind,
         response_writer::put_refusal,
     },
-    select::{Rules, rules::policy_in},
+    select::{Rules, first::Failover, rules::policy_in},
 };
 use lictor_catalog::{Catalog, Secret};
 
@@ -163,13 +163,20 @@ impl Responder {
         if let Some(hosts) = request.write_answer(answer, answers_max, limits, out) {
             return Progress::Deferred(hosts);
         }
-        if is_missing
-            && other.is_none()
-            && let Some(failover) = context.failover(view, catalog_query.depth, lookup)
-        {
-            return self.fail_over(request, failover, name_is_missing, limits, out);
+        let failover = match (lookup, prepared) {
+            _ if !is_missing || other.is_some() => None,
+            (Lookup::Service { .. }, _) if view.target.is_none() && !view.settings.failover.is_empty() => {
+                Some(Failover::OfSettings(None))
+            }
+            (_, Some(query)) if view.prepared_query.is_none() => {
+                Some(Failover::OfQuery(query.into_owned().into(), view.datacenters.by_distance()))
+            }
+            _ => None,
+        };
+        match failover {
+            Some(failover) => self.fail_over(request, failover, name_is_missing, limits, out),
+            None => Progress::written(name_is_missing),
         }
-        Progress::written(name_is_missing)
     }
 }
 

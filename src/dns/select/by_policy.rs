@@ -4,11 +4,11 @@ use std::mem;
 
 use super::{
     Rules,
+    enough::{Collector, used},
     margin::Supply,
     part::Gathered,
     plan::{Drawing, Place, Plan},
-    planner::{Planner, Splits, used},
-    rules::policy_in,
+    rules::{Splits, policy_in},
 };
 use crate::{
     explain::trace::{ShareNote, Trace},
@@ -51,8 +51,9 @@ impl Responder {
             if self.trace.is_some() { Splits::All } else { only.map_or(Splits::Drawn(seed), Splits::One) };
         let gathered = &self.gathered;
         let may_wait = !matches!(self.forwarding, Forwarding::Failed(_)) && gathered.rounds < ROUNDS_MAX;
-        let mut planner = Planner { context, lookup, policy, rules, gathered, may_wait, missing: Vec::new() };
-        let (plans, missing) = (planner.plans(splits), planner.missing);
+        let mut collector =
+            Collector { context, lookup, policy, rules, gathered, may_wait, missing: Vec::new() };
+        let (plans, missing) = (collector.plans(splits), collector.missing);
         if !missing.is_empty() {
             let gathered = Gathered { missing, seed: Some(seed), ..mem::take(&mut self.gathered) };
             return Some(Progress::Deferred(WaitsFor::Parts(Box::new(gathered))));
@@ -88,7 +89,7 @@ impl Responder {
             [] => return None,
             [plan] if plan.is_usual() && self.trace.is_none() => {
                 let target = &rules?.route.splits.get(plan.split?)?.target;
-                return Some(self.answer_for_target(request, target, None, limits, out));
+                return Some(self.answer_from(request, Some(target), None, limits, out));
             }
             _ => {}
         }
@@ -144,9 +145,9 @@ impl AnswerContext<'_> {
     ) -> Option<Answer> {
         let (context, policy) = (self, &**policy_in(self.catalog, self.name, lookup)?);
         let gathered = &Gathered::default();
-        let mut planner =
-            Planner { context, lookup, policy, rules, gathered, may_wait: false, missing: Vec::new() };
-        let plans = planner.plans(Splits::Drawn(random.u64(..)));
+        let mut collector =
+            Collector { context, lookup, policy, rules, gathered, may_wait: false, missing: Vec::new() };
+        let plans = collector.plans(Splits::Drawn(random.u64(..)));
         match used(&plans, true) {
             [] => plans.iter().any(Plan::lacks_datacenter).then(without_replica),
             [plan] if plan.is_usual() => {

@@ -1,61 +1,25 @@
-//! Answers queries from the catalogs of other datacenters: if the queried name contains a datacenter, or if no instance
-//! of the queried service is healthy here.
+//! Answers queries for names that contain another datacenter.
 
-use std::{mem, sync::Arc};
+use std::sync::Arc;
 
-use super::datacenters::{Datacenter, UnknownDatacenters};
+use super::{
+    datacenters::{Datacenter, UnknownDatacenters},
+    first::Failover,
+};
 use crate::{
     QueryKind,
     outage::CatalogState,
-    protocol::{AA, Ede, Parsed, Rcode, ResponseWriter, response_writer::put_refusal, wire},
+    protocol::{AA, Ede, Parsed, Rcode, response_writer::put_refusal, wire},
     respond::{
-        AnswerContext, Attempt, CatalogLookup, CatalogQuery, CatalogZones, DatacenterLabels,
-        DatacenterPosition, FailoverQuery, Forwarding, Lookup, Name, NamePart, Progress, Responder,
-        ResponseLimits, View, WaitsFor,
+        Attempt, CatalogLookup, CatalogQuery, CatalogZones, DatacenterLabels, DatacenterPosition, Forwarding,
+        Lookup, Name, NamePart, Progress, Responder, ResponseLimits, View, WaitsFor,
     },
     settings::Settings,
 };
-use lictor_catalog::{Query, Text};
+use lictor_catalog::Text;
 
 const DATACENTERS_NOT_READY: Ede =
     Ede { code: 14, text: "this server has not reached the other datacenters yet" };
-
-/// Where to search if no instance here is healthy.
-pub struct Failover {
-    /// Names of datacenters in the order in which they are searched.
-    datacenters: Vec<Text>,
-    /// The prepared query, which the other datacenters may not have.
-    query: Option<Arc<Query>>,
-}
-
-impl Failover {
-    /// Returns the failover of `lictor.dns.failover` for the name of a service. `None` if the name contains the datacenter.
-    pub(crate) fn of_settings(
-        settings: &Settings,
-        name: &Name,
-        depth: usize,
-        own: &DatacenterLabels,
-    ) -> Option<Failover> {
-        if settings.failover.is_empty() {
-            return None;
-        }
-        let position = DatacenterPosition::find(name, depth);
-        let is_plain = position.is_none_or(|position| name.label(position.label) != own.name().as_bytes());
-        let datacenters = settings.failover.iter().map(|name| name.as_str().into()).collect();
-        is_plain.then_some(Failover { datacenters, query: None })
-    }
-
-    /// Returns the failover of a prepared query. `others` has all datacenters except that of the query, the nearest first.
-    fn of_query(mut query: Arc<Query>, others: &[Text]) -> Option<Failover> {
-        if query.service.failover == Default::default() {
-            return None;
-        }
-        // Only the datacenter of the query knows the node from which distances are measured.
-        Arc::make_mut(&mut query).service.near = Text::default();
-        let datacenters = query.service.failover.order(others).into_iter().cloned().collect();
-        Some(Failover { datacenters, query: Some(query) })
-    }
-}
 
 impl Responder {
     /// Answers a query for a name that may be in another datacenter.
@@ -77,6 +41,7 @@ impl Responder {
             }
         }
         if let Some(other) = view.datacenters.find(name.label(position.label)) {
+            other.queries.add(1);
             let lookup = other.labels.parse(name, depth);
             let mut progress = self.answer_from_other(view, other, catalog_query, &lookup, limits, out);
             if let Lookup::Query(part) = &lookup
@@ -117,7 +82,6 @@ impl Responder {
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
     ) -> Progress {
-        other.queries.add(1);
         let catalog = other.catalog.load();
         let state = match (self.forwarding, other.freshness.get()) {
             (Forwarding::Failed(_), CatalogState::Forwarded) => CatalogState::Stale,
@@ -157,124 +121,7 @@ impl Responder {
         Arc::make_mut(&mut query).token = Text::default();
         let rest = view.datacenters.by_distance().iter().filter(|it| ***it != *other.name()).cloned();
         let others: Vec<Text> = [self.zones.own.name().into()].into_iter().chain(rest).collect();
-        match Failover::of_query(query, &others) {
-            Some(failover) => self.fail_over(request, failover, name_is_missing, limits, out),
-            None => Progress::written(name_is_missing),
-        }
-    }
-
-    /// Searches other datacenters, because no instance here is healthy. `out` has the response that says so. It stays
-    /// there if they have no healthy instance either. `name_is_missing` describes that response.
-    pub(crate) fn fail_over(
-        &mut self,
-        &CatalogLookup { view, catalog_query, lookup, .. }: &CatalogLookup,
-        mut failover: Failover,
-        name_is_missing: bool,
-        limits: &mut ResponseLimits,
-        out: &mut Vec<u8>,
-    ) -> Progress {
-        let (zone_at, answers_max) = (catalog_query.zone_at(), limits.answers_max);
-        let (mut otherwise, query) = (mem::take(out), failover.query.clone());
-        let is_client_agent = self.forwarding == Forwarding::All;
-        let ask_server = Progress::Deferred(WaitsFor::Catalog { datacenter: None, zone_at, answers_max });
-        if is_client_agent {
-            // A server may answer from any of them. This agent needs their replicas for the time without servers.
-            let others = failover.datacenters.iter().filter_map(|name| view.datacenters.get(name));
-            others.for_each(|other| other.queries.add(1));
-        }
-        if is_client_agent && query.is_some() {
-            // Only servers know the distances to the other datacenters.
-            return ask_server;
-        }
-        let view = &View { prepared_query: query.as_deref(), ..*view };
-        // Instances in a datacenter that cannot be reached may be gone.
-        let is_stale = |name: &Text| {
-            view.datacenters.get(name).is_some_and(|other| other.freshness.get() == CatalogState::Stale)
-        };
-        failover.datacenters.sort_by_key(is_stale);
-        // A prepared query of another datacenter may fail over to this one.
-        let own = self.zones.own.name();
-        let own_at = failover.datacenters.iter().position(|name| query.is_some() && **name == *own);
-        // The client may be in the next datacenter, and only a server there knows that it needs no WAN addresses.
-        let skips_replicas = view.settings.is_client_elsewhere && view.settings.wan_addresses;
-        for at in 0..failover.datacenters.len() {
-            let name = &failover.datacenters[at];
-            let progress = match view.datacenters.get(name) {
-                _ if own_at == Some(at) => {
-                    self.answer_from_catalog(view, None, catalog_query, lookup, limits, out)
-                }
-                Some(_) if skips_replicas => Progress::Deferred(WaitsFor::Catalog {
-                    datacenter: Some(name.clone()),
-                    zone_at,
-                    answers_max,
-                }),
-                Some(other) => self.answer_from_other(view, other, catalog_query, lookup, limits, out),
-                None if is_client_agent => return ask_server,
-                None => continue,
-            };
-            match progress {
-                Progress::Written if has_code(out, Rcode::NoError) => return Progress::Written,
-                Progress::Written | Progress::NameIsMissing => out.clear(),
-                Progress::Deferred(WaitsFor::Catalog { datacenter: Some(_), .. }) => {
-                    let mut datacenters = failover.datacenters.split_off(at);
-                    if let Some(own_at) = own_at.and_then(|own_at| own_at.checked_sub(at)) {
-                        datacenters.remove(own_at);
-                        if let Some(response) = self.response_from_own(view, catalog_query, lookup, limits) {
-                            datacenters.truncate(own_at);
-                            otherwise = response;
-                        }
-                    }
-                    let query = failover.query;
-                    let failover = FailoverQuery {
-                        datacenters,
-                        query,
-                        otherwise,
-                        name_is_missing,
-                        ..FailoverQuery::default()
-                    };
-                    return Progress::Deferred(WaitsFor::Failover { failover, zone_at, answers_max });
-                }
-                Progress::Deferred(_) => return progress,
-            }
-        }
-        *out = otherwise;
-        Progress::written(name_is_missing)
-    }
-
-    /// Returns the response from this datacenter, if it has a healthy instance. Recursors are not asked for host names,
-    /// because the query must wait for the datacenters before this one.
-    fn response_from_own(
-        &mut self,
-        view: &View,
-        catalog_query: &CatalogQuery,
-        lookup: &Lookup,
-        limits: &mut ResponseLimits,
-    ) -> Option<Vec<u8>> {
-        let mut response = Vec::new();
-        if let Progress::Deferred(WaitsFor::Hosts { mut answer, zone_at, .. }) =
-            self.answer_from_catalog(view, None, catalog_query, lookup, limits, &mut response)
-        {
-            answer.resolve(vec![]);
-            let (query, settings) = (catalog_query.query, view.settings);
-            ResponseWriter { query, settings, limits, zone_at, answer: &answer }.write(&mut response);
-        }
-        has_code(&response, Rcode::NoError).then_some(response)
-    }
-}
-
-impl AnswerContext<'_> {
-    /// Returns where to search if no instance here is healthy. `None` if no failover is configured for this name.
-    pub(crate) fn failover(&self, view: &View, depth: usize, lookup: &Lookup) -> Option<Failover> {
-        match lookup {
-            Lookup::Service { .. } if self.target.is_none() => {
-                Failover::of_settings(self.settings, self.name, depth, self.datacenter)
-            }
-            Lookup::Query(part) if view.prepared_query.is_none() => Failover::of_query(
-                self.catalog.find_query(&self.text(part)).ok()?,
-                view.datacenters.by_distance(),
-            ),
-            _ => None,
-        }
+        self.fail_over(request, Failover::OfQuery(query, &others), name_is_missing, limits, out)
     }
 }
 

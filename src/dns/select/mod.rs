@@ -2,9 +2,10 @@
 
 pub(crate) mod area;
 pub(crate) mod by_policy;
-pub(crate) mod by_rules;
 pub(crate) mod datacenters;
 pub(crate) mod elsewhere;
+pub(crate) mod enough;
+pub(crate) mod first;
 pub(crate) mod margin;
 pub(crate) mod part;
 pub(crate) mod plan;

@@ -6,6 +6,7 @@ use super::{
     datacenters::Datacenter,
     margin::{HOLD_TIME, Supply, TOO_FEW_TTL_SECS},
     part::{Part, STANDINGS, merge},
+    rules::Source,
 };
 use crate::{
     protocol::{Answer, Ede},
@@ -14,7 +15,7 @@ use crate::{
         request::{STALE, mark_stale},
     },
 };
-use lictor_catalog::{Catalog, DnsPolicy, DnsTarget, Standing};
+use lictor_catalog::{Catalog, DnsPolicy, Standing};
 
 /// The instances for a name without traffic rules, or for one split.
 pub struct Plan<'a> {
@@ -38,14 +39,6 @@ pub struct Group<'a> {
     pub counts: [usize; 4],
     /// Whether the data of another datacenter may be outdated.
     pub is_stale: bool,
-}
-
-#[derive(Clone, Copy)]
-pub struct Source<'a> {
-    /// `None` for the service and the tag in the queried name.
-    pub target: Option<&'a DnsTarget>,
-    /// `None` for the datacenter of the queried name.
-    pub datacenter: Option<&'a str>,
 }
 
 /// Where this agent has the instances of a group from.

@@ -1,139 +1,67 @@
-//! Applies the policy of a service to a name: which datacenters its instances come from, and whether failing ones are added.
+//! Decides from which targets and datacenters a name may be answered, in which order, and how this agent can read each.
 //!
-//! The name's own instances are those of its target, here and in `lictor-datacenters`. While too few of them are healthy,
-//! the healthy ones of each failover target are added, then the own failing ones, and then those on failed hosts.
-//! The last known instances of a datacenter that does not respond are added only if the failover is not enough.
+//! A name's own sources are the target of a split, and the datacenters in `lictor-datacenters`. The failover of that split
+//! follows, and then that of the settings or of a prepared query. An outdated replica comes after all other sources.
+//!
+//! `first` answers from the first source that has an instance. For a service with a policy, `enough` adds sources until
+//! enough instances are healthy.
+
+use std::collections::VecDeque;
 
 use super::{
-    Rules,
-    datacenters::UnknownDatacenters,
-    margin::{Supply, supply},
-    part::{Gathered, PartQuery},
-    plan::{Group, Place, Plan, Source},
+    Datacenters, Rules,
+    datacenters::{Datacenter, UnknownDatacenters},
+    rules::Source,
 };
 use crate::{
-    fast,
     outage::CatalogState,
-    respond::{AnswerContext, DatacenterPosition, Lookup},
-    settings::PartKind,
+    respond::{DatacenterPosition, Name, Rights},
+    settings::Settings,
 };
-use lictor_catalog::{DnsPolicy, DnsTarget, Standing};
-use lictor_io::clock;
+use lictor_catalog::{DnsPolicy, Query, Text};
 
 pub struct Planner<'a> {
-    pub context: &'a AnswerContext<'a>,
-    pub lookup: &'a Lookup,
-    pub policy: &'a DnsPolicy,
-    pub rules: Option<Rules<'a>>,
-    pub gathered: &'a Gathered,
-    /// Whether the query may wait for other datacenters. If not, those without a replica count as unreachable.
-    pub may_wait: bool,
-    /// Receives the parts that are needed. The plans are incomplete unless this stays empty.
-    pub missing: Vec<PartQuery>,
+    settings: &'a Settings,
+    rules: Option<Rules<'a>>,
+    /// Whether the name contains a datacenter, so that all instances must be there.
+    pub is_pinned: bool,
 }
 
-/// Which splits of a name get a plan.
+/// How this agent can read the instances of another datacenter.
 #[derive(Clone, Copy)]
-pub enum Splits {
-    /// They are drawn with this seed until one has a healthy instance.
-    Drawn(u64),
-    One(usize),
-    All,
+pub enum Access<'a> {
+    Current(&'a Datacenter),
+    /// The instances in its replica may be dead by now.
+    Outdated(&'a Datacenter),
+    /// A server must answer. There may be a replica for the case that none does.
+    Remote(Option<&'a Datacenter>),
+    /// It may exist, but this server has not reached the other datacenters yet.
+    Unreachable,
+    /// No datacenter has this name.
+    Missing,
 }
 
 impl<'a> Planner<'a> {
-    /// Returns the plans of the splits, or the only one of a name without traffic rules.
-    pub fn plans(&mut self, splits: Splits) -> Vec<Plan<'a>> {
-        let Some(rules) = self.rules else { return Vec::from_iter(self.plan(None)) };
-        let mut order = Vec::from_iter((0..rules.route.splits.len()).map(|position| (0.0, position)));
-        match splits {
-            Splits::Drawn(seed) => {
-                let mut random = fastrand::Rng::with_seed(seed);
-                for (key, position) in &mut order {
-                    *key = fast::sort_key(rules.route.splits[*position].weight, &mut random);
-                }
-                order.sort_by(|(a, _), (b, _)| f64::total_cmp(a, b));
-            }
-            Splits::One(only) => order.retain(|(_, position)| *position == only),
-            Splits::All => {}
-        }
-        let mut plans = Vec::new();
-        for (_, position) in order {
-            let plan = self.plan(Some(position));
-            let is_last = plan.as_ref().is_none_or(|plan| plan.healthy() > 0);
-            plans.extend(plan);
-            if is_last && !matches!(splits, Splits::All) {
-                break;
-            }
-        }
-        plans
+    /// Plans for a name that is `depth` labels below the zone. `is_other`: it belongs to another datacenter than this agent.
+    pub fn new(
+        settings: &'a Settings,
+        (name, depth): (&Name, usize),
+        is_other: bool,
+        rules: Option<Rules<'a>>,
+    ) -> Self {
+        let named = DatacenterPosition::find(name, depth).map(|position| name.label(position.label));
+        let names_own = named.is_some_and(|label| label.eq_ignore_ascii_case(settings.datacenter.as_bytes()));
+        Planner { settings, rules, is_pinned: is_other || names_own }
     }
 
-    /// Returns the plan of a split. `None` if it needs parts.
-    fn plan(&mut self, split: Option<usize>) -> Option<Plan<'a>> {
-        let (own, failover) = self.sources(split);
-        let has_failing = self.policy.allows_failing;
-        let own = Vec::from_iter(own.into_iter().map(|source| self.group(source, has_failing)));
-        let mut own: Vec<Group> = own.into_iter().collect::<Option<_>>()?;
-        let outdated = Vec::from_iter(own.iter_mut().skip(1).filter_map(Group::take_outdated));
-        let mut plan =
-            Plan { split, own, failover: Vec::new(), supply: Supply::Enough, worst: Standing::Healthy };
-        plan.supply = self.supply(&plan);
-        if plan.supply == Supply::Enough {
-            return Some(plan);
-        }
-        let missing = self.missing.len();
-        // All missing parts are requested together. Outdated data are used last.
-        let mut groups = Vec::from_iter(failover.into_iter().map(|source| self.group(source, false)));
-        groups.sort_by_key(|group| group.as_ref().is_some_and(|group| group.is_stale));
-        for group in groups {
-            plan.failover.push(group?);
-            if self.supply(&plan) == Supply::Enough {
-                self.missing.truncate(missing);
-                return Some(plan);
-            }
-        }
-        if has_failing {
-            let lacks_more =
-                plan.healthy() + plan.count(Standing::Failing) < self.policy.healthy_min(plan.total());
-            // A former replica never answers with a failed host.
-            let has_failed_hosts = lacks_more && !self.context.is_former;
-            plan.worst = if has_failed_hosts { Standing::OnFailedHost } else { Standing::Failing };
-        }
-        // They may all be dead, so they replace no other instance.
-        plan.failover.extend(outdated);
-        Some(plan)
-    }
-
-    /// Judges the healthy instances that a plan has so far. Each step of the failover has its own margin.
-    fn supply(&self, plan: &Plan) -> Supply {
-        let name = || {
-            let Lookup::Service { tag, port, .. } = self.lookup else { return 0 };
-            let texts = [tag, port].map(|part| part.as_ref().map(|part| self.context.text(part)));
-            let step = (self.context.datacenter.name(), self.is_pinned(), plan.split, plan.failover.len());
-            ahash::RandomState::with_seeds(1, 2, 3, 4).hash_one((texts, step, self.context.is_only_passing()))
-        };
-        supply(self.policy, (plan.healthy(), plan.total()), name, clock::now)
-    }
-
-    /// Returns the sources of a name's own instances, and those of its failover.
-    fn sources(&self, split: Option<usize>) -> (Vec<Source<'a>>, Vec<Source<'a>>) {
-        let steps = self.rules.zip(split).into_iter().flat_map(|(rules, split)| rules.steps_of(split));
-        let mut steps = steps.map(|(target, datacenter)| Source { target: Some(target), datacenter });
-        let first = steps.next().unwrap_or(Source { target: None, datacenter: None });
-        let (mut own, mut failover) = (vec![first], Vec::from_iter(steps));
-        let (context, policy) = (self.context, self.policy);
-        let has_others = !policy.datacenters.is_empty() || !context.settings.failover.is_empty();
-        if has_others && !self.is_pinned() {
-            let source = |name: &'a str| {
-                let is_other = !name.eq_ignore_ascii_case(context.datacenter.name());
-                Source { datacenter: is_other.then_some(name), ..first }
-            };
-            own.extend(policy.datacenters.iter().map(|name| source(name)));
-            if self.rules.is_none_or(|rules| !rules.route.names_datacenter) {
-                failover.extend(context.settings.failover.iter().map(|name| source(name)));
-            }
-        }
+    /// Returns the own sources of a split or of a name without rules, and then those of its failover.
+    pub fn sources(&self, policy: &'a DnsPolicy, split: Option<usize>) -> (Vec<Source<'a>>, Vec<Source<'a>>) {
+        let mut steps = self.rules.zip(split).into_iter().flat_map(|(rules, split)| rules.sources_of(split));
+        let first = steps.next().unwrap_or_default();
+        let with_target = |source: Source<'a>| Source { target: first.target, ..source };
+        let partners = policy.datacenters.iter().filter(|_| !self.is_pinned).map(|name| self.source_in(name));
+        let mut own = Vec::from_iter([first].into_iter().chain(partners.map(with_target)));
+        let mut failover = Vec::from_iter(steps.chain(self.failover_of_settings().map(with_target)));
         if own.len() + failover.len() > 1 {
             let mut seen = Vec::new();
             let mut is_new = |source: &Source<'a>| {
@@ -148,74 +76,97 @@ impl<'a> Planner<'a> {
         (own, failover)
     }
 
-    /// Returns whether the name contains a datacenter, so that all instances must be there.
-    fn is_pinned(&self) -> bool {
-        let AnswerContext { name, zones, .. } = *self.context;
-        let position = zones.split(name).and_then(|depth| DatacenterPosition::find(name, depth));
-        let is_named =
-            position.is_some_and(|position| name.label(position.label) == zones.own.name().as_bytes());
-        is_named || !self.context.is_in_own_datacenter()
+    /// Returns the datacenters of `lictor.dns.failover`, unless the name or its rules select datacenters themselves.
+    pub fn failover_of_settings(&self) -> impl Iterator<Item = Source<'a>> {
+        let applies = !self.is_pinned && self.rules.is_none_or(|rules| !rules.route.names_datacenter);
+        self.settings.failover.iter().filter(move |_| applies).map(|name| self.source_in(name))
     }
 
-    /// Counts the instances of a source. `None` if the query must wait for its part.
-    fn group(&mut self, source: Source<'a>, has_failing: bool) -> Option<Group<'a>> {
-        let (place, is_stale) = match source.datacenter {
-            None => (Place::Here, false),
-            Some(name) => self.place_of(source, name, has_failing)?,
-        };
-        let mut group = Group { source, place, counts: [0; 4], is_stale };
-        let counts = match &group.place {
-            Place::Part(part) => {
-                let [healthy, failing, on_failed_hosts] = part.counts;
-                Some([healthy, failing, on_failed_hosts, part.shut_down].map(|count| count as usize))
-            }
-            _ => group.context(self.context).map(|context| context.count_standings(self.lookup)),
-        };
-        group.counts = counts.unwrap_or_default();
-        Some(group)
+    /// Returns the failover of a prepared query. `others` has all datacenters except that of the query, the nearest first.
+    pub fn failover_of_query(&self, query: &'a Query, others: &'a [Text]) -> Vec<Source<'a>> {
+        query.service.failover.order(others).into_iter().map(|name| self.source_in(name)).collect()
     }
 
-    /// Returns where the instances of another datacenter come from, and whether they may be outdated.
-    fn place_of(&mut self, source: Source<'a>, name: &str, has_failing: bool) -> Option<(Place<'a>, bool)> {
-        let (context, gathered) = (self.context, self.gathered);
-        let other = context.others.get(name).map(|other| &**other);
-        match (other, context.others.unknown()) {
-            (None, UnknownDatacenters::Missing) => return Some((Place::Missing, false)),
-            (None, UnknownDatacenters::Possible) => return Some((Place::Unreachable, false)),
-            (None, UnknownDatacenters::Forwarded) => {}
-            // The number of queries decides whether this agent gets a replica.
-            (Some(other), _) => other.queries.add(1),
-        }
-        let usable = other.filter(|_| context.rights.may_use_replicas());
-        let replica = usable.and_then(|other| Some(Place::Replica(other, other.catalog.load_full()?)));
-        let state = other.map(|other| other.freshness.get());
-        if replica.is_some() && state != Some(CatalogState::Forwarded) {
-            return replica.map(|replica| (replica, state != Some(CatalogState::Current)));
-        }
-        let target = source.target.cloned().unwrap_or_default();
-        let query = PartQuery {
-            target: DnsTarget { datacenter: name.to_lowercase().into(), ..target },
-            kind: PartKind { has_rules: source.target.is_some(), has_failing },
+    fn source_in(&self, datacenter: &'a str) -> Source<'a> {
+        let is_other = !datacenter.eq_ignore_ascii_case(&self.settings.datacenter);
+        Source { target: None, datacenter: is_other.then_some(datacenter) }
+    }
+}
+
+impl Datacenters {
+    /// Returns how a datacenter can be read with these rights. It counts a query, so that this agent keeps a replica.
+    pub(crate) fn access(&self, name: &str, rights: Rights) -> Access<'_> {
+        let Some(other) = self.get(name) else {
+            return match self.unknown() {
+                UnknownDatacenters::Missing => Access::Missing,
+                UnknownDatacenters::Possible => Access::Unreachable,
+                UnknownDatacenters::Forwarded => Access::Remote(None),
+            };
         };
-        match gathered.received.iter().find(|(known, _)| *known == query) {
-            Some((_, Some(part))) => Some((Place::Part(part), part.is_stale)),
-            None if self.may_wait => {
-                if !self.missing.contains(&query) {
-                    self.missing.push(query);
-                }
-                None
-            }
-            _ => Some((replica.filter(|_| context.settings.allow_stale).unwrap_or(Place::Unreachable), true)),
+        other.queries.add(1);
+        match other.freshness.get() {
+            _ if !rights.may_use_replicas() || other.catalog.load().is_none() => Access::Remote(None),
+            CatalogState::Current => Access::Current(other),
+            CatalogState::Stale | CatalogState::Incomplete => Access::Outdated(other),
+            CatalogState::Forwarded => Access::Remote(Some(other)),
         }
     }
 }
 
-/// Returns the plans from which a response is built. A split without a healthy instance gives its share to the others.
-/// So failing instances of such splits are used only if `has_all` is set, and no split has a healthy one.
-pub fn used<'p, 'a>(plans: &'p [Plan<'a>], has_all: bool) -> &'p [Plan<'a>] {
-    match plans.iter().position(|plan| plan.healthy() > 0) {
-        Some(at) => &plans[at..=at],
-        None if has_all && !plans.iter().all(Plan::is_empty) => plans,
-        None => &[],
+/// Passes on the sources that this agent can read itself, each with its datacenter if that is another one. Those with an
+/// outdated replica come last.
+pub struct Readable<'a, I> {
+    sources: I,
+    others: &'a Datacenters,
+    rights: Rights,
+    /// Whether a replica that is too old for the settings counts as outdated. Otherwise it is not used.
+    allows_stale: bool,
+    outdated: VecDeque<(Source<'a>, &'a Datacenter)>,
+    /// The sources that were skipped so far, because a server must answer for them.
+    pub remote: Vec<Source<'a>>,
+    /// Whether a source was skipped because nobody can be asked for it.
+    pub has_unreachable: bool,
+}
+
+impl<'a, I> Readable<'a, I> {
+    #[inline]
+    pub fn new(sources: I, others: &'a Datacenters, rights: Rights, allows_stale: bool) -> Self {
+        Readable {
+            sources,
+            others,
+            rights,
+            allows_stale,
+            outdated: VecDeque::new(),
+            remote: Vec::new(),
+            has_unreachable: false,
+        }
+    }
+
+    pub fn leave_to_server(&mut self, source: Source<'a>) {
+        if !self.remote.contains(&source) {
+            self.remote.push(source);
+        }
+    }
+}
+
+impl<'a, I: Iterator<Item = Source<'a>>> Iterator for Readable<'a, I> {
+    type Item = (Source<'a>, Option<&'a Datacenter>);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        while let Some(source) = self.sources.next() {
+            let Some(name) = source.datacenter else { return Some((source, None)) };
+            match self.others.access(name, self.rights) {
+                Access::Current(other) => return Some((source, Some(other))),
+                Access::Outdated(other) => self.outdated.push_back((source, other)),
+                Access::Remote(replica) => {
+                    self.outdated.extend(replica.filter(|_| self.allows_stale).map(|other| (source, other)));
+                    self.leave_to_server(source);
+                }
+                Access::Unreachable => self.has_unreachable = true,
+                Access::Missing => {}
+            }
+        }
+        self.outdated.pop_front().map(|(source, other)| (source, Some(other)))
     }
 }

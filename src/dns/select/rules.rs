@@ -3,7 +3,7 @@
 //! One split is drawn by its weight. If neither its target nor its failover has a healthy instance, the next split is
 //! drawn from the remaining ones. So a name has records as long as any of its targets does.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use crate::respond::{DatacenterPosition, Lookup, Name, NamePart};
 use lictor_catalog::{Catalog, DnsPolicy, DnsRoute, DnsSplit, DnsTarget};
@@ -18,18 +18,37 @@ pub struct Rules<'a> {
     is_pinned: bool,
 }
 
-/// A target, and the datacenter that has its instances. `None` for that of the rules.
-pub type Step<'a> = (&'a DnsTarget, Option<&'a str>);
+/// The instances of one target in one datacenter.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub struct Source<'a> {
+    /// `None` for the service and the tag in the queried name.
+    pub target: Option<&'a DnsTarget>,
+    /// `None` for the datacenter of the queried name.
+    pub datacenter: Option<&'a str>,
+}
 
-/// The targets of one query, in the order in which they are tried.
-pub struct Order<'a> {
-    rules: Rules<'a>,
-    /// Position of the current split, and of the next target in it.
-    next: (usize, usize),
-    /// Positions of the splits that were tried before the current one.
-    tried: Vec<usize>,
-    /// Sum of the weights of the splits that were not drawn yet.
-    weight_left: u32,
+/// Which splits of a name are tried.
+#[derive(Clone, Copy)]
+pub enum Splits {
+    /// All, in an order that is drawn with this seed.
+    Drawn(u64),
+    One(usize),
+    /// All, in the order of the entries.
+    All,
+}
+
+/// The positions of the splits that one query tries. Each is drawn only when it is needed.
+enum Order<'a> {
+    Fixed(Range<usize>),
+    Drawn {
+        splits: &'a [DnsSplit],
+        random: fastrand::Rng,
+        last: Option<usize>,
+        /// The positions before `last`.
+        earlier: Vec<usize>,
+        /// Sum of the weights of the splits that were not drawn yet.
+        weight_left: u32,
+    },
 }
 
 /// Returns the policy of the service in a name.
@@ -63,81 +82,70 @@ impl<'a> Rules<'a> {
         Some(Rules { route, datacenter, is_pinned: route.names_datacenter && (is_other || is_named()) })
     }
 
-    /// Draws the first split.
+    /// Returns the positions of splits, in the order in which they are tried.
     #[inline]
-    pub fn order(self, random: &mut fastrand::Rng) -> Order<'a> {
-        let mut order =
-            Order { rules: self, next: (0, 0), tried: Vec::new(), weight_left: self.route.total_weight };
-        order.draw(random);
-        order
-    }
-
-    /// Returns the targets of one split. All others count as tried.
-    pub fn order_of_split(self, position: usize) -> Order<'a> {
-        Order {
-            rules: self,
-            next: (position, 0),
-            tried: (0..self.route.splits.len()).collect(),
-            weight_left: 0,
+    pub fn order(self, splits: Splits) -> impl Iterator<Item = usize> {
+        let count = self.route.splits.len();
+        match splits {
+            Splits::Drawn(seed) => Order::Drawn {
+                splits: &self.route.splits,
+                random: fastrand::Rng::with_seed(seed),
+                last: None,
+                earlier: Vec::new(),
+                weight_left: self.route.total_weight,
+            },
+            Splits::One(only) => Order::Fixed(only..count.min(only + 1)),
+            Splits::All => Order::Fixed(0..count),
         }
     }
 
-    /// Returns all targets, in the order of the entries. One may occur several times.
-    pub fn steps(self) -> impl Iterator<Item = Step<'a>> {
-        (0..self.route.splits.len()).flat_map(move |position| self.steps_of(position))
+    /// Returns the sources of these splits. One may occur several times.
+    #[inline]
+    pub fn sources(self, splits: Splits) -> impl Iterator<Item = Source<'a>> {
+        self.order(splits).flat_map(move |position| self.sources_of(position))
     }
 
     /// Returns the target of the split at a position, and then those of its failover.
-    pub fn steps_of(self, position: usize) -> impl Iterator<Item = Step<'a>> {
+    #[inline]
+    pub fn sources_of(self, position: usize) -> impl Iterator<Item = Source<'a>> {
         let split = &self.route.splits[position];
-        (0..=split.failover.len()).filter_map(move |at| self.step(split, at))
+        (0..split.failover.len() + 1).filter_map(move |at| self.source(split, at))
     }
 
     /// Returns the target at a position in a split. `None` if the name cannot use it.
     #[inline]
-    fn step(self, split: &'a DnsSplit, at: usize) -> Option<Step<'a>> {
+    fn source(self, split: &'a DnsSplit, at: usize) -> Option<Source<'a>> {
         let target = at.checked_sub(1).map_or(&split.target, |at| &split.failover[at]);
+        let here = Source { target: Some(target), datacenter: None };
         match &*target.datacenter {
-            named if named.is_empty() || named == self.datacenter => Some((target, None)),
+            named if named.is_empty() || named == self.datacenter => Some(here),
             // The datacenter in the name replaces that of a redirect.
-            _ if self.is_pinned => (at == 0).then_some((target, None)),
-            named => Some((target, Some(named))),
+            _ if self.is_pinned => (at == 0).then_some(here),
+            named => Some(Source { datacenter: Some(named), ..here }),
         }
     }
 }
 
-impl<'a> Order<'a> {
-    #[inline]
-    pub fn next(&mut self, random: &mut fastrand::Rng) -> Option<Step<'a>> {
-        let route = self.rules.route;
-        loop {
-            let (position, at) = self.next;
-            let split = route.splits.get(position)?;
-            if at > split.failover.len() {
-                self.tried.push(position);
-                self.draw(random);
-                continue;
-            }
-            self.next.1 += 1;
-            if let Some(step) = self.rules.step(split, at) {
-                return Some(step);
-            }
-        }
-    }
+impl Iterator for Order<'_> {
+    type Item = usize;
 
-    /// Draws one of the splits that were not tried. If none remains, the position is after the last one.
     #[inline]
-    fn draw(&mut self, random: &mut fastrand::Rng) {
-        let splits = &self.rules.route.splits;
-        self.next = (splits.len(), 0);
-        let mut drawn = random.u32(..self.weight_left.max(1));
-        for (position, split) in splits.iter().enumerate().filter(|(at, _)| !self.tried.contains(at)) {
-            if drawn < split.weight {
-                self.next.0 = position;
-                self.weight_left -= split.weight;
-                return;
+    fn next(&mut self) -> Option<usize> {
+        match self {
+            Order::Fixed(positions) => positions.next(),
+            Order::Drawn { weight_left: 0, .. } => None,
+            Order::Drawn { splits, random, last, earlier, weight_left } => {
+                earlier.extend(last.take());
+                let mut drawn = random.u32(..*weight_left);
+                for (position, split) in splits.iter().enumerate().filter(|(at, _)| !earlier.contains(at)) {
+                    if drawn < split.weight {
+                        *weight_left -= split.weight;
+                        return Some(*last.insert(position));
+                    }
+                    drawn -= split.weight;
+                }
+                None
             }
-            drawn -= split.weight;
         }
     }
 }
