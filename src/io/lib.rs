@@ -29,6 +29,7 @@ pub mod backoff;
 pub mod clock;
 pub mod disk;
 pub mod file_watch;
+pub mod health_timers;
 pub mod host;
 pub mod journal;
 pub mod mutex;

@@ -3,7 +3,6 @@
 use std::{
     io::{Read, Write},
     pin::Pin,
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use tokio_stream::Stream;
 use uuid::Uuid;
 
 use lictor_catalog::{Indexes, ReadScope, ReplicaRow, Secret, Text, msgpack};
+pub use lictor_io::health_timers::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL};
 
 /// Requests the changes of the catalog since an index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,13 +77,6 @@ pub struct ReplicaEnd {
     #[serde(skip_serializing_if = "Bytes::is_empty")]
     pub coordinates: Bytes,
 }
-
-/// A server sends a batch at least at this interval, even if nothing has changed. Clients rely on it, so later versions
-/// must not raise it.
-pub const REPLICA_REPORT_INTERVAL: Duration = Duration::from_secs(3);
-/// Longest delay of an expected message or confirmation, for example because of an election. After that, a catalog or
-/// replica is stale.
-pub const REPLICA_LAG_MAX: Duration = Duration::from_secs(4);
 
 /// The parts that a server sends. Each one is created when the connection can send it.
 pub type ReplicaParts = Pin<Box<dyn Stream<Item = ReplicaPart> + Send>>;

@@ -10,11 +10,9 @@ use tokio::time::sleep;
 use crate::gossip::health_reports::{Receiver, is_cut_off};
 use lictor_cluster::{Cluster, local::Registrations, now};
 use lictor_dns::{CatalogState, Published};
-use lictor_io::problems::Code;
+use lictor_io::{health_timers::EVIDENCE_INTERVAL, problems::Code};
 use lictor_raft::Raft;
 
-/// Pause after each update, because the DNS server then computes some of its tables again.
-const UPDATE_PAUSE: Duration = Duration::from_millis(500);
 /// Pause after changes of members that do not concern the DNS server.
 const CHECK_PAUSE: Duration = Duration::from_millis(50);
 
@@ -47,7 +45,7 @@ pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, p
             _ => agrees.succeeded(),
         }
         let changed = receiver.take_changed(all());
-        let pause = if changed.is_some() || !receiver.is_idle() { UPDATE_PAUSE } else { CHECK_PAUSE };
+        let pause = if changed.is_some() || !receiver.is_idle() { EVIDENCE_INTERVAL } else { CHECK_PAUSE };
         if let Some(hosts) = changed {
             let has_corrections = hosts.corrections().is_some();
             published.failed_hosts.store(Arc::new(hosts));

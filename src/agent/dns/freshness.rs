@@ -13,7 +13,7 @@ use tokio::{
 
 use lictor_cluster::ReplicaState;
 use lictor_dns::{self as dns, CatalogState, Freshness};
-use lictor_io::clock::next_round;
+use lictor_io::{clock::next_round, health_timers::MAX_STALE_MIN};
 use lictor_raft::{Leadership, Raft};
 use lictor_rpc::REPLICA_LAG_MAX;
 
@@ -76,8 +76,6 @@ pub async fn follow_replica(
     }
 }
 
-/// Lowest `max_stale` while a server is connected.
-const MAX_STALE_MIN: Duration = Duration::from_secs(15);
 /// Interval at which changed settings take effect.
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -20,6 +20,9 @@ use super::{
 };
 use lictor_catalog::{Catalog, Command, HealthReport, Key, NodeEntry, fold};
 use lictor_gossip::{self as gossip, Members};
+use lictor_io::health_timers::{
+    DOUBT_DELAY, REMOVE_AGAIN_AFTER, REPORT_DELAY, UNKNOWN_CRITICAL_AFTER, UNKNOWN_REMOVED_AFTER,
+};
 
 /// Suspicion settings of the gossip pool. They define which failures happen at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,20 +68,6 @@ pub enum Notice {
     Confirmed { members: usize, first: Key },
 }
 
-/// Time after which a node's health check becomes critical if gossip does not know the node's agent. After a
-/// restart, servers and living agents find each other within this time.
-const UNKNOWN_CRITICAL_AFTER: Duration = Duration::from_secs(15);
-/// Time after which a node is removed if gossip does not know its agent.
-const UNKNOWN_REMOVED_AFTER: Duration = Duration::from_secs(180);
-/// Delay before a new leader writes that a member has failed or left, if the catalog has it as healthy. This server may
-/// have been cut off until a moment ago. Gossip then corrects its list of members within this time.
-const DOUBT_DELAY: Duration = Duration::from_secs(15);
-/// Longest delay before a failed member is written as alive, while it reports health that the catalog lacks. Its failed
-/// instances would return until its agent has written them.
-const REPORT_DELAY: Duration = Duration::from_secs(5);
-/// Delay before a node is removed again that was registered after its agent had left. It may be a late write,
-/// or the agent may have rejoined, which gossip reports later.
-const REMOVE_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// Maximum number of commands per member between two full comparisons: one frees the name, one removes old
 /// data, one writes the new state.
 const ATTEMPTS_MAX: u8 = 3;

@@ -16,7 +16,7 @@ use super::term::Term;
 use crate::{agent_node::is_of_agent, now};
 use lictor_catalog::{Catalog, Check, Command, HealthReport, Key, NodeEntry, Op, RowVerb, Subscribe};
 use lictor_gossip::{Member, Members, Pool, Status};
-use lictor_io::clock::next_round;
+use lictor_io::{clock::next_round, health_timers::REPORT_WAIT};
 
 /// Decides what to write. It does no I/O.
 #[derive(Default)]
@@ -26,9 +26,6 @@ struct ReportedFailures {
     watched: BTreeMap<Key, Option<Instant>>,
 }
 
-/// Time for which the report of a host must differ from the catalog before the leader writes it. It is also the shortest
-/// time between two such writes for one host.
-const REPORT_WAIT: Duration = Duration::from_secs(4);
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of checks in one write for a report. Further ones follow in the next write.
 const CHECKS_MAX: usize = 512;

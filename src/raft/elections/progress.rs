@@ -20,10 +20,9 @@ use std::{mem::take, time::Duration};
 
 use tokio::time::Instant;
 
-use lictor_io::backoff::Backoff;
+pub use lictor_io::health_timers::LEADER_TRIAL_WAIT;
+use lictor_io::{backoff::Backoff, health_timers::STALL_WAIT};
 
-/// Time for which the trials of a leader may fail. After that, another server replaces it if that one can commit.
-pub const LEADER_TRIAL_WAIT: Duration = Duration::from_secs(5);
 /// Time limit for the trial of a server that would replace the leader. It is much shorter than that of the leader, so
 /// that equally slow servers do not replace each other.
 const SUCCESSOR_TRIAL_WAIT: Duration = Duration::from_secs(2);
@@ -35,8 +34,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PROBLEM_WAIT: Duration = Duration::from_secs(15);
 /// Shortest time between two attempts of a leader to let another server be elected.
 const STEP_ASIDE_INTERVAL: Duration = Duration::from_secs(20);
-/// Time for which entries may wait while none is committed. The leader then hands over, whatever the cause is.
-const STALL_WAIT: Duration = Duration::from_secs(10);
 /// Pauses between such handovers of one server. It stalls again and again if its successors do no better.
 const STALL_PAUSES: Backoff = Backoff::doubling(Duration::from_secs(60), Duration::from_secs(600));
 /// Time without such a handover after which the pauses start again with the shortest one.

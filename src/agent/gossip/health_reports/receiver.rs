@@ -5,10 +5,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 use imbl::ordmap::DiffItem;
 use uuid::Uuid;
 
-use super::sender::{TAG, WRITE_WAIT};
+use super::sender::TAG;
 use lictor_catalog::{Catalog, FailedHosts, Health, HealthReport, Key, NodeEntry, SERF_HEALTH, Text};
 use lictor_cluster::agent_node::is_of_agent;
 use lictor_gossip::{Member, Members, Status};
+use lictor_io::health_timers::WRITE_WAIT;
 
 /// What this agent knows from gossip, by the names of the members in lower case.
 #[derive(Default)]

@@ -6,24 +6,16 @@
 //!   └── not cut off, and the catalog agrees or WRITE_WAIT is over ───┘
 //! ```
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, time::Instant};
 
 use uuid::Uuid;
 
 use lictor_catalog::{Health, HealthReport, Key, NodeEntry, ReportedCause, fold_key};
+use lictor_io::health_timers::{OUTAGE_MIN, RECENT, WRITE_WAIT};
 
 pub const TAG: &str = HealthReport::TAG;
 /// Maximum number of instances that an agent lists in gossip. Beyond it, failures come before recoveries.
 pub const LISTED_MAX: usize = 64;
-/// Time without a leader after which an agent reports by gossip. An election or a change of the server takes less.
-const OUTAGE_MIN: Duration = Duration::from_secs(2);
-/// Longest time for which reports still apply after a leader has returned, while the catalog does not have their changes.
-pub const WRITE_WAIT: Duration = Duration::from_secs(10);
-/// Changes in this time before an outage was noticed may be missing in the replicas of other agents.
-const RECENT: Duration = Duration::from_secs(15);
 
 pub struct Sender {
     node_id: Uuid,

@@ -1,6 +1,6 @@
 //! Sets the gossip tag with the report of this agent, and saves the report for the next start.
 
-use std::{iter::successors, path::PathBuf, sync::Arc, time::Duration};
+use std::{iter::successors, path::PathBuf, sync::Arc};
 
 use tokio::{sync::watch, time::Instant};
 
@@ -11,10 +11,7 @@ use super::{
 use lictor_catalog::{Catalog, HealthReport, Subscribe, Text, fold};
 use lictor_cluster::{Cluster, local::Registrations, now};
 use lictor_gossip::Pool;
-use lictor_io::{atomic_file, clock::next_round, task::spawn_blocking};
-
-/// Interval at which the report is updated. A check that flaps causes no more gossip than this allows.
-const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+use lictor_io::{atomic_file, clock::next_round, health_timers::EVIDENCE_INTERVAL, task::spawn_blocking};
 
 /// Returns whether this agent has no contact with a leader. Writes that are denied or slow do not count.
 pub fn is_cut_off(cluster: &Cluster, registrations: &Registrations) -> bool {
@@ -67,7 +64,7 @@ pub async fn run(
                 }
             }
             (seen_changes, was_cut_off) = (changes, is_cut_off);
-            next_round(UPDATE_INTERVAL).await;
+            next_round(EVIDENCE_INTERVAL).await;
         }
     };
     tokio::join!(report, save(file, unsaved));
