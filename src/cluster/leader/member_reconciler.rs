@@ -39,24 +39,41 @@ pub struct MemberReconciler {
     /// Members whose rows must be compared with the catalog, and how many commands were returned for each
     /// since then.
     pending: BTreeMap<Key, u8>,
-    /// Members that have failed, and agents that gossip has not known for too long.
-    failed: BTreeSet<Key>,
-    /// Nodes of agents that gossip does not know, and since when.
-    unknown_nodes: BTreeMap<Key, Instant>,
-    /// Members that have left.
-    left: BTreeSet<Key>,
-    /// Members that have left but whose node is registered again, and the time at which it is compared.
-    returned: BTreeMap<Key, Instant>,
-    /// Members that had already failed or left when this server became the leader, although the catalog has them as
-    /// healthy, and the time at which they are compared.
-    doubtful: BTreeMap<Key, Instant>,
-    /// Members that are alive again and report health by gossip, and the latest time at which each is written as alive.
-    reporting: BTreeMap<Key, Instant>,
+    /// The members that are not simply alive.
+    states: BTreeMap<Key, State>,
     /// The time at which a new leader compares the living members once more.
     second_comparison: Option<Instant>,
     detector: MassFailureDetector,
     suspicion: Suspicion,
     seed: u64,
+}
+
+/// What the leader remembers of a member, besides its status in gossip.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Failed,
+    Left,
+    /// It had already failed or left when this server became the leader, although the catalog has it as healthy.
+    Doubted {
+        until: Instant,
+        has_left: bool,
+    },
+    /// It has left, but its node is registered again.
+    Registered {
+        until: Instant,
+    },
+    /// It is alive again, and reports health by gossip. It stays failed in the catalog until that is written.
+    Reporting {
+        until: Instant,
+    },
+    /// The catalog has the node of an agent that gossip does not know.
+    Unknown {
+        since: Instant,
+    },
+    /// Gossip has not known it for so long that it counts as failed.
+    Missing {
+        since: Instant,
+    },
 }
 
 /// Event that must be logged.
@@ -86,6 +103,27 @@ impl Suspicion {
     }
 }
 
+impl State {
+    /// Returns when this state ends by itself, and the next one.
+    fn end(self) -> Option<(Instant, Option<State>)> {
+        match self {
+            State::Doubted { until, has_left: false } => Some((until, Some(State::Failed))),
+            State::Doubted { until, has_left: true } | State::Registered { until } => {
+                Some((until, Some(State::Left)))
+            }
+            State::Reporting { until } => Some((until, None)),
+            State::Unknown { since } => {
+                Some((since + UNKNOWN_CRITICAL_AFTER, Some(State::Missing { since })))
+            }
+            State::Failed | State::Left | State::Missing { .. } => None,
+        }
+    }
+
+    fn has_failed(self) -> bool {
+        matches!(self, State::Failed | State::Missing { .. } | State::Doubted { has_left: false, .. })
+    }
+}
+
 impl MemberReconciler {
     /// Creates the state for this server, which always counts as alive. `seed` selects the members to ping.
     pub fn new(own: Member, detector: MassFailure, suspicion: Suspicion, seed: u64) -> MemberReconciler {
@@ -95,12 +133,7 @@ impl MemberReconciler {
             pending: BTreeMap::from([(own_key.clone(), 0)]),
             own_key,
             members: Members::new(),
-            failed: BTreeSet::new(),
-            unknown_nodes: BTreeMap::new(),
-            left: BTreeSet::new(),
-            returned: BTreeMap::new(),
-            doubtful: BTreeMap::new(),
-            reporting: BTreeMap::new(),
+            states: BTreeMap::new(),
             second_comparison: None,
             detector: MassFailureDetector::new(detector, seed),
             suspicion,
@@ -116,10 +149,12 @@ impl MemberReconciler {
     /// Sets the members that gossip knows when this server becomes the leader.
     pub fn take_over(&mut self, members: &Members, catalog: &Catalog, now: Instant) {
         self.follow(members, catalog, now);
-        let is_gone = |status| matches!(status, gossip::Status::Failed | gossip::Status::Left);
-        let gone = members.iter().filter(|(key, member)| is_gone(member.status) && **key != self.own_key);
-        let doubtful = gone.filter(|(key, _)| catalog.node(key).is_some_and(|entry| is_healthy(entry)));
-        self.doubtful = doubtful.map(|(key, _)| (key.clone(), now + DOUBT_DELAY)).collect();
+        for (key, state) in &mut self.states {
+            let is_gone = matches!(state, State::Failed | State::Left | State::Registered { .. });
+            if is_gone && catalog.node(key).is_some_and(|entry| is_healthy(entry)) {
+                *state = State::Doubted { until: now + DOUBT_DELAY, has_left: !state.has_failed() };
+            }
+        }
         // If this server leads again in the same term, a failure that it has proposed earlier may still be applied.
         self.second_comparison = Some(now + DOUBT_DELAY);
     }
@@ -129,63 +164,52 @@ impl MemberReconciler {
         let before = std::mem::replace(&mut self.members, members.clone());
         for item in before.diff(members) {
             match item {
-                DiffItem::Add(key, _) | DiffItem::Update { new: (key, _), .. } => {
-                    self.member_changed(key, catalog, now)
+                DiffItem::Add(key, member) | DiffItem::Update { new: (key, member), .. } => {
+                    self.member_changed(key, member, catalog, now)
                 }
-                DiffItem::Remove(key, _) => {
-                    self.member_recovered(key);
-                    self.doubtful.remove(key);
-                    self.reporting.remove(key);
-                    self.left.remove(key);
-                    self.pending.insert(key.clone(), 0);
-                }
+                DiffItem::Remove(key, _) => self.set_state(key, None, catalog, now),
             }
         }
-        let is_back = |key: &&Key| catalog.node(key).is_some_and(|entry| !awaits_boot(catalog, entry));
-        let back: BTreeSet<Key> = self.left.iter().filter(is_back).cloned().collect();
-        self.returned.retain(|key, _| back.contains(key));
-        for key in back {
-            self.returned.entry(key).or_insert(now + REMOVE_AGAIN_AFTER);
+        for (key, state) in &mut self.states {
+            let has_node = || catalog.node(key).is_some_and(|entry| !awaits_boot(catalog, entry));
+            *state = match *state {
+                State::Left if has_node() => State::Registered { until: now + REMOVE_AGAIN_AFTER },
+                State::Registered { .. } if !has_node() => State::Left,
+                unchanged => unchanged,
+            };
         }
     }
 
-    fn member_changed(&mut self, key: &Key, catalog: &Catalog, now: Instant) {
-        self.unknown_nodes.remove(key);
-        self.doubtful.remove(key);
-        self.pending.insert(key.clone(), 0);
-        let status = self.members.get(key).map(|member| member.status);
-        let has_report = self.members.get(key).is_some_and(|member| member.tag(HealthReport::TAG).is_some());
+    fn member_changed(&mut self, key: &Key, member: &gossip::Member, catalog: &Catalog, now: Instant) {
+        let former = self.states.get(key).copied();
         let is_written_as_failed = catalog.node(key).is_some_and(|entry| !is_healthy(entry));
-        if status == Some(gossip::Status::Alive) && has_report && is_written_as_failed {
-            self.reporting.entry(key.clone()).or_insert(now + REPORT_DELAY);
-        } else {
-            self.reporting.remove(key);
-        }
-        if status == Some(gossip::Status::Left) && *key != self.own_key {
-            self.left.insert(key.clone());
-        } else {
-            self.left.remove(key);
-        }
-        match status {
-            _ if *key == self.own_key => {}
-            Some(gossip::Status::Failed) => self.member_failed(key, catalog, now),
+        let state = match (member.status, former) {
+            _ if *key == self.own_key => None,
+            (gossip::Status::Failed, _) => Some(State::Failed),
+            (gossip::Status::Left, _) => Some(State::Left),
             // The member may still fail or leave, which decides what to write.
-            Some(gossip::Status::Leaving) => {}
-            _ => self.member_recovered(key),
-        }
+            (gossip::Status::Leaving, _) => former.is_some_and(State::has_failed).then_some(State::Failed),
+            _ if !is_written_as_failed || member.tag(HealthReport::TAG).is_none() => None,
+            (_, Some(State::Reporting { .. })) => former,
+            _ => Some(State::Reporting { until: now + REPORT_DELAY }),
+        };
+        self.set_state(key, state, catalog, now);
     }
 
-    fn member_failed(&mut self, key: &Key, catalog: &Catalog, now: Instant) {
-        if self.failed.insert(key.clone())
+    /// Changes the state of a member, and schedules its comparison with the catalog.
+    fn set_state(&mut self, key: &Key, state: Option<State>, catalog: &Catalog, now: Instant) {
+        self.pending.insert(key.clone(), 0);
+        let former = match state {
+            Some(state) => self.states.insert(key.clone(), state),
+            None => self.states.remove(key),
+        };
+        if !state.is_some_and(State::has_failed) {
+            self.detector.member_recovered(key);
+        } else if !former.is_some_and(State::has_failed)
             && let Some(entry) = catalog.node(key).filter(|entry| is_healthy(entry))
         {
             self.detector.member_failed(key, !is_server(entry) || !has_clients(catalog), now);
         }
-    }
-
-    fn member_recovered(&mut self, key: &Key) {
-        self.failed.remove(key);
-        self.detector.member_recovered(key);
     }
 
     /// Schedules a comparison of all members, and of all nodes that belong to an agent.
@@ -200,14 +224,12 @@ impl MemberReconciler {
         };
         let unknown = catalog.nodes().filter_map(|entry| unknown_agent(entry, &self.own_key, &self.members));
         let unknown: BTreeSet<Key> = unknown.collect();
-        let known: Vec<Key> =
-            self.unknown_nodes.keys().filter(|key| !unknown.contains(*key)).cloned().collect();
-        for key in known {
-            self.unknown_nodes.remove(&key);
-            self.member_recovered(&key);
+        let is_gone = |key: &Key, _: &mut State| !unknown.contains(key) && !self.members.contains_key(key);
+        for (key, _) in self.states.extract_if(.., is_gone) {
+            self.detector.member_recovered(&key);
         }
         for key in unknown {
-            self.unknown_nodes.entry(key.clone()).or_insert(now);
+            self.states.entry(key.clone()).or_insert(State::Unknown { since: now });
             self.pending.insert(key, 0);
         }
     }
@@ -219,13 +241,10 @@ impl MemberReconciler {
             let alive = self.members.iter().filter(|(_, member)| member.status == gossip::Status::Alive);
             self.pending.extend(alive.map(|(key, _)| (key.clone(), 0)));
         }
-        for delayed in [&mut self.doubtful, &mut self.returned, &mut self.reporting] {
-            self.pending.extend(delayed.extract_if(.., |_, at| *at <= now).map(|(key, _)| (key, 0)));
-        }
-        let overdue = self.awaited().filter(|(_, until)| *until <= now).map(|(key, _)| key.clone());
-        for key in overdue.collect::<Vec<_>>() {
-            self.member_failed(&key, catalog, now);
-            self.pending.insert(key, 0);
+        let ends = self.states.iter().filter_map(|(key, state)| Some((key, state.end()?)));
+        let ended = ends.filter(|(_, (at, _))| *at <= now).map(|(key, (_, next))| (key.clone(), next));
+        for (key, next) in Vec::from_iter(ended) {
+            self.set_state(&key, next, catalog, now);
         }
         self.detector.due().filter(|due| *due <= now)?;
         let alive = self.members.iter().filter(|(_, member)| member.status == gossip::Status::Alive);
@@ -236,12 +255,6 @@ impl MemberReconciler {
         let alive: Vec<_> = alive.collect();
         let clients = alive.iter().copied().filter(is_client).map(|(key, _)| key.clone()).collect();
         Some(self.detector.start_round(Census { alive: alive.len(), clients }))
-    }
-
-    /// Returns the agents that gossip does not know yet, and when each counts as failed.
-    fn awaited(&self) -> impl Iterator<Item = (&Key, Instant)> {
-        let awaited = self.unknown_nodes.iter().filter(|(key, _)| !self.failed.contains(*key));
-        awaited.map(|(key, since)| (key, *since + UNKNOWN_CRITICAL_AFTER))
     }
 
     /// Takes the members that have responded to a round of pings, and returns the events to log.
@@ -267,7 +280,9 @@ impl MemberReconciler {
         let confirmed = self.detector.confirm(keys);
         let count = confirmed.len();
         for key in confirmed {
-            self.doubtful.remove(&key);
+            if let Some(state @ State::Doubted { .. }) = self.states.get_mut(&key) {
+                *state = State::Failed;
+            }
             self.pending.insert(key, 0);
         }
         count
@@ -279,10 +294,8 @@ impl MemberReconciler {
 
     /// Returns the time at which `judge` must run again.
     pub fn due(&self) -> Option<Instant> {
-        let delayed =
-            [&self.doubtful, &self.returned, &self.reporting].into_iter().flat_map(BTreeMap::values);
-        let delayed = delayed.chain(&self.second_comparison).copied();
-        self.detector.due().into_iter().chain(delayed).chain(self.awaited().map(|(_, until)| until)).min()
+        let ends = self.states.values().filter_map(|state| state.end()).map(|(at, _)| at);
+        ends.chain(self.detector.due()).chain(self.second_comparison).min()
     }
 
     /// Returns the next commands, at most `commands_max`, and at most one for each member. Returns none if
@@ -336,8 +349,8 @@ impl MemberReconciler {
             true => FailureConfidence::Unconfirmed,
             false => FailureConfidence::Confirmed,
         };
-        if self.doubtful.contains_key(key)
-            || self.reporting.contains_key(key)
+        let state = self.states.get(key).copied();
+        if matches!(state, Some(State::Doubted { .. } | State::Reporting { .. }))
             || self.detector.is_unchecked(key)
         {
             return None;
@@ -354,17 +367,18 @@ impl MemberReconciler {
             return if is_ours { reconcile(catalog, &member, confidence) } else { None };
         }
         let entry = catalog.node(key)?;
-        let unknown_for = self.unknown_nodes.get(key).map(|since| now.saturating_duration_since(*since));
-        match unknown_for {
+        match state {
             None if awaits_boot(catalog, entry) => unknown(entry, confidence),
             // Gossip has removed the member.
             None => reap(entry),
             // A restore has brought its node back.
             Some(_) if is_removed_host(catalog, &self.own.datacenter, key) => reap(entry),
-            Some(_) if !self.failed.contains(key) => None,
+            Some(State::Unknown { .. }) => None,
             // A restart must not make the datacenter forget that it lacks a server or an invited host.
             Some(_) if is_lost(entry) || is_expected(catalog, entry) => unknown(entry, confidence),
-            Some(time) if time >= UNKNOWN_REMOVED_AFTER && confidence == FailureConfidence::Confirmed => {
+            Some(State::Missing { since })
+                if now >= since + UNKNOWN_REMOVED_AFTER && confidence == FailureConfidence::Confirmed =>
+            {
                 reap(entry)
             }
             Some(_) => unknown(entry, confidence),
