@@ -3,6 +3,7 @@
 
 mod http;
 mod replica;
+mod table;
 
 use std::{
     collections::HashMap,
@@ -307,21 +308,6 @@ impl Client {
         Box::pin(async move { self.unary(dispatch::DNS, Kind::Read, time_limit, request).await })
     }
 
-    /// Moves a server that does not respond to the end of the list.
-    pub fn server_failed(&self, address: SocketAddr) {
-        self.shared.servers().failed(address);
-    }
-
-    /// Returns the server that the next call uses.
-    pub fn next_server(&self) -> Option<SocketAddr> {
-        self.server_except(&[])
-    }
-
-    /// Returns the server that the next call would use without some servers.
-    pub fn server_except(&self, tried: &[SocketAddr]) -> Option<SocketAddr> {
-        self.shared.servers().pick(tried, Instant::now().into_std()).map(|server| server.address)
-    }
-
     /// Sends the network coordinate of a node to a server.
     pub fn coordinate<'a>(
         &'a self,
@@ -450,7 +436,7 @@ impl Client {
         let mut current_server = None;
         let result = timeout(time_limit, self.attempts(kind, time_limit, attempt, &mut current_server)).await;
         let result = result.unwrap_or_else(|_| {
-            current_server.inspect(|address| self.shared.servers().failed(*address));
+            current_server.inspect(|address| self.server_failed(*address));
             Err(CallError::TimedOut)
         });
         self.shared.counters.failed.add(result.is_err().into());
@@ -506,14 +492,14 @@ impl Client {
                             error
                         }
                         Err(error @ CallError::Broken(_)) => {
-                            self.shared.servers().failed(address);
+                            self.server_failed(address);
                             return Err(error);
                         }
                         Err(error) => return Err(error),
                     }
                 }
             };
-            self.shared.servers().failed(address);
+            self.server_failed(address);
             // If one server responds, the datacenter may soon have a leader.
             if !matches!((&last, &error), (CallError::NoLeader, CallError::Dial(_))) {
                 last = error;
@@ -581,7 +567,7 @@ impl Client {
                 continue;
             }
             connection.abandon_reads();
-            self.shared.servers().failed(sender.server);
+            self.server_failed(sender.server);
             // A write cannot be repeated, and the link may have become slow since it was measured.
             if kind == Kind::Read || timeout(WRITE_GRACE_FACTOR * check_wait, pong.cancelled()).await.is_err()
             {

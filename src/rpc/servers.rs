@@ -1,7 +1,11 @@
-//! Chooses the server for each call: the first one in a list. A server that fails moves to the end of the list. The
-//! list is shuffled from time to time, so that the load is spread again after a server returns.
+//! The table of a datacenter's servers: which of them respond, how fast, and which one leads. Calls, replicas and requests
+//! to other datacenters share it.
+//!
+//! A call uses the first server, and one that fails moves to the end. The list is shuffled from time to time, so that the
+//! load is spread again after a server returns.
 
 use std::{
+    collections::{BTreeMap, VecDeque},
     net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
@@ -19,6 +23,12 @@ pub struct Address {
 #[derive(Debug)]
 pub struct Servers {
     list: Vec<Address>,
+    /// When each server has last failed or lagged.
+    failures: BTreeMap<SocketAddr, Instant>,
+    /// Durations of the last reads that did not wait for a change, the latest first.
+    read_times: VecDeque<Duration>,
+    /// When such a read has failed at all servers, if none has succeeded since.
+    pub failed_read: Option<Instant>,
     /// Number of agents in the datacenter.
     members: usize,
     shuffle_at: Option<Instant>,
@@ -33,11 +43,24 @@ const RECONNECTS_PER_SEC: usize = 64;
 /// Maximum number of members of a datacenter whose client agents connect to the leader directly. In a larger one, they
 /// could use up the connections that the leader accepts.
 const DIRECT_MEMBERS_MAX: usize = 10_000;
+/// Time after a failure in which a server gets no work back from the others.
+const AVOID_TIME: Duration = Duration::from_secs(60);
+/// Number of reads from which the usual duration is computed.
+const READ_TIMES: usize = 32;
 
 impl Servers {
     pub fn new(seed: u64) -> Self {
         let (random, leader_route) = (fastrand::Rng::with_seed(seed), LeaderRoute::default());
-        Servers { list: Vec::new(), members: 0, shuffle_at: None, random, leader_route }
+        Servers {
+            list: Vec::new(),
+            failures: BTreeMap::new(),
+            read_times: VecDeque::new(),
+            failed_read: None,
+            members: 0,
+            shuffle_at: None,
+            random,
+            leader_route,
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -49,6 +72,7 @@ impl Servers {
     pub fn update(&mut self, current: &[Address], members: usize) -> bool {
         self.members = members;
         self.list.retain(|known| current.contains(known));
+        self.failures.retain(|address, _| current.iter().any(|server| server.address == *address));
         let mut is_added = false;
         for server in current {
             if !self.list.contains(server) {
@@ -64,18 +88,43 @@ impl Servers {
         if self.shuffle_at.is_none_or(|at| at <= now) {
             if self.shuffle_at.is_some() {
                 self.random.shuffle(&mut self.list);
+                self.failures.retain(|_, at| now < *at + AVOID_TIME);
+                self.list.sort_by_key(|server| self.failures.get(&server.address));
             }
             self.shuffle_at = Some(now + self.shuffle_interval());
         }
         self.list.iter().find(|server| !except.contains(&server.address))
     }
 
-    /// Moves a failed server to the end of the list if it is the first one.
-    pub fn failed(&mut self, address: SocketAddr) {
+    /// Returns the server to call next, unless even that one has failed recently.
+    pub fn preferred(&mut self, now: Instant) -> Option<SocketAddr> {
+        let first = self.pick(&[], now)?.address;
+        self.failures.get(&first).is_none_or(|at| *at + AVOID_TIME <= now).then_some(first)
+    }
+
+    /// Moves a failed server to the end of the list.
+    pub fn failed(&mut self, address: SocketAddr, now: Instant) {
         self.leader_route.failed(address);
-        if self.list.first().is_some_and(|first| first.address == address) {
-            self.list.rotate_left(1);
+        if let Some(position) = self.list.iter().position(|server| server.address == address) {
+            self.list[position..].rotate_left(1);
+            self.failures.insert(address, now);
         }
+    }
+
+    /// Records the duration of a read that did not wait for a change, or `None` if it has failed.
+    pub fn read_ended(&mut self, duration: Option<Duration>, now: Instant) {
+        self.failed_read = duration.is_none().then_some(now);
+        if let Some(duration) = duration {
+            self.read_times.truncate(READ_TIMES - 1);
+            self.read_times.push_front(duration);
+        }
+    }
+
+    /// Returns the duration that 95 % of the last reads did not exceed.
+    pub fn usual_read_time(&self) -> Duration {
+        let mut times = Vec::from(self.read_times.clone());
+        times.sort();
+        times.get(times.len() * 95 / 100).copied().unwrap_or_default()
     }
 
     pub fn contains(&self, address: SocketAddr) -> bool {
@@ -147,9 +196,9 @@ mod tests {
         let order = names(&servers);
         let first = servers.pick(&[], now).unwrap().address;
         let second = servers.list[1].address;
-        servers.failed(first);
-        servers.failed(first);
-        servers.failed(([1, 1, 1, 1], 1).into());
+        servers.failed(first, now);
+        servers.failed(first, now);
+        servers.failed(([1, 1, 1, 1], 1).into(), now);
         assert_eq!(
             names(&servers),
             format!("{}{}", &order[1..], &order[..1]),
@@ -158,6 +207,22 @@ mod tests {
         assert_eq!(servers.pick(&[], now).unwrap().address, second);
         assert_ne!(servers.pick(&[second], now).unwrap().address, second);
         assert_eq!(servers.pick(&["a", "b", "c"].map(|name| server(name).address), now), None);
+    }
+
+    #[test]
+    fn shuffle_gives_no_work_back_to_a_server_that_has_just_failed() {
+        let mut servers = Servers::new(1);
+        let mut now = start();
+        let [sick, well] = ["a", "b"].map(|name| server(name).address);
+        servers.update(&["a", "b"].map(server), 2);
+        for _ in 0..20 {
+            now += SHUFFLE_INTERVAL * 2;
+            servers.failed(sick, now);
+            assert_eq!(servers.preferred(now), Some(well));
+        }
+        servers.failed(well, now);
+        assert_eq!(servers.preferred(now), None);
+        assert_eq!(servers.preferred(now + AVOID_TIME), Some(sick));
     }
 
     #[test]

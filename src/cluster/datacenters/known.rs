@@ -3,7 +3,7 @@
 //! progress.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     fmt::Display,
     sync::{
         Arc, Mutex,
@@ -67,10 +67,6 @@ pub struct Datacenter {
     is_reachable: AtomicBool,
     /// Estimated round trip to the nearer half of its servers. `None` if it was not measured yet.
     round_trip: Mutex<Option<Duration>>,
-    /// Durations of the last reads, without those that waited for a change.
-    durations: Mutex<VecDeque<Duration>>,
-    /// When the last read failed, if none has succeeded since.
-    failed: Mutex<Option<Instant>>,
     reads: Semaphore,
     writes: Semaphore,
     blocking_queries: Semaphore,
@@ -129,8 +125,6 @@ const CHECK_WAIT: Duration = Duration::from_secs(2);
 const NEAR_TOLERANCE: Duration = Duration::from_millis(5);
 /// Time for which the failover of prepared queries skips a datacenter after a failed read.
 const FAILED_PAUSE: Duration = Duration::from_secs(5);
-/// Number of durations from which the usual one is computed.
-const DURATIONS: usize = 32;
 /// A read is sent to a second server after the usual duration, but not before this time.
 const SECOND_SERVER_AFTER: Duration = Duration::from_millis(100);
 /// Time limit for the response to a DNS query. The client may send it again after that.
@@ -279,8 +273,6 @@ impl Datacenters {
             rpc,
             is_reachable: AtomicBool::new(false),
             round_trip: Mutex::default(),
-            durations: Mutex::default(),
-            failed: Mutex::default(),
             reads: Semaphore::new(READS_MAX),
             writes: Semaphore::new(WRITES_MAX),
             blocking_queries: Semaphore::new(BLOCKING_QUERIES_MAX),
@@ -497,13 +489,13 @@ impl Datacenter {
         match self.replica().map(|replica| replica.interruption()) {
             None => self.forwarded.notify_one(),
             // The replica keeps trying, so it notices the return of the servers. No query needs to wait for that.
-            Some(Some(error)) if is_without_contact(&error) && lock(&self.failed).is_some() => {
+            Some(Some(error)) if is_without_contact(&error) && self.rpc.failed_read().is_some() => {
                 return Err(error);
             }
             Some(_) => {}
         }
         timeout(DNS_TIMEOUT, self.read(attempt)).await.unwrap_or_else(|_| {
-            *lock(&self.failed) = Some(Instant::now());
+            self.rpc.read_ended(None);
             self.report_failure(CallError::TimedOut);
             Err(CallError::TimedOut)
         })
@@ -521,19 +513,14 @@ impl Datacenter {
         let result = tokio::select! {
             biased;
             result = &mut first => result,
-            () = sleep(self.usual_duration()), if self.rpc.servers() > 1 => {
+            () = sleep(self.rpc.usual_read_time().max(SECOND_SERVER_AFTER)), if self.rpc.servers() > 1 => {
                 // Later requests then go to another server at once.
                 server.inspect(|address| self.rpc.server_failed(*address));
                 first_success(first, attempt(self.rpc.clone())).await
             }
         };
-        *lock(&self.failed) = result.is_err().then(Instant::now);
+        self.rpc.read_ended(result.is_ok().then(|| start.elapsed()));
         self.report(&result);
-        if result.is_ok() {
-            let mut durations = lock(&self.durations);
-            durations.truncate(DURATIONS - 1);
-            durations.push_front(start.elapsed());
-        }
         result
     }
 
@@ -559,7 +546,7 @@ impl Datacenter {
 
     /// Returns whether the last read failed a few seconds ago. Gossip needs up to a minute to notice this.
     pub fn has_failed_recently(&self) -> bool {
-        lock(&self.failed).is_some_and(|failed| failed.elapsed() < FAILED_PAUSE)
+        self.rpc.failed_read().is_some_and(|failed| failed.elapsed() < FAILED_PAUSE)
     }
 
     /// Sends a write with `attempt`, which must use [`Datacenter::rpc`]. The write is sent only once, unless it was
@@ -586,14 +573,6 @@ impl Datacenter {
     fn permit<'a>(&self, requests: &'a Semaphore) -> Result<SemaphorePermit<'a>, CallError> {
         let too_many = |_| CallError::Refused(format!("too many requests to datacenter {}", self.name));
         requests.try_acquire().map_err(too_many)
-    }
-
-    /// Returns the duration that 95 % of the last reads did not exceed, but at least [`SECOND_SERVER_AFTER`].
-    fn usual_duration(&self) -> Duration {
-        let mut durations: Vec<_> = lock(&self.durations).iter().copied().collect();
-        durations.sort();
-        let usual = durations.get(durations.len() * 95 / 100).copied().unwrap_or_default();
-        usual.max(SECOND_SERVER_AFTER)
     }
 }
 

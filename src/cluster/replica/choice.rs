@@ -1,20 +1,18 @@
-//! Decides which server a replica follows: not one that has failed or lagged recently. It does no I/O.
+//! Decides when a replica moves to another server. Which servers respond is in the table of its [`Client`].
 
 use std::{net::SocketAddr, time::Duration};
 
 use tokio::time::Instant;
 
-use lictor_rpc::REPLICA_LAG_MAX;
+use lictor_rpc::{Client, REPLICA_LAG_MAX};
 
-/// The servers that a replica follows only if no other one accepts it.
+/// The search for a server with a current catalog. It ends when one is found.
 #[derive(Default)]
-pub struct ServerChoice {
-    /// Each server with the time at which the replica has left it, the earliest first.
-    avoided: Vec<(SocketAddr, Instant)>,
+pub struct Search {
+    /// The servers that the replica has left, the earliest first.
+    pub tried: Vec<SocketAddr>,
 }
 
-/// Time for which a server is avoided.
-const AVOID_TIME: Duration = Duration::from_secs(60);
 /// Time with each server if all of them pass on an outdated replica. Another datacenter may be unreachable for days.
 const INDIRECT_PAUSE: Duration = Duration::from_secs(30);
 
@@ -24,77 +22,77 @@ pub struct Followed {
     pub server: SocketAddr,
     /// Time of the connection.
     pub since: Instant,
+    /// The server that the table preferred at that time.
+    pub preferred: Option<SocketAddr>,
     /// Whether the server lacks recent writes, or cannot know that.
     pub is_lagging: bool,
     /// Whether the server belongs to the datacenter of the replica. Otherwise it passes on its own replica.
     pub is_direct: bool,
 }
 
-impl ServerChoice {
-    /// Returns the avoided servers in the order in which they are tried.
-    pub fn avoided(&mut self, now: Instant) -> Vec<SocketAddr> {
-        self.avoided.retain(|(_, since)| now - *since < AVOID_TIME);
-        self.avoided.iter().map(|(server, _)| *server).collect()
+impl Search {
+    pub fn leave(&mut self, server: SocketAddr, servers: &Client) {
+        self.tried.retain(|other| *other != server && servers.has_server(*other));
+        self.tried.push(server);
     }
 
-    pub fn avoid(&mut self, server: SocketAddr, now: Instant) {
-        self.avoided.retain(|(other, _)| *other != server);
-        self.avoided.push((server, now));
-    }
-
-    /// Avoids the servers that were tried before this one, because they have not accepted the request. See
-    /// [`ServerChoice::must_leave`] for `first_except`.
-    pub fn connected(
-        &mut self,
-        server: SocketAddr,
-        first_except: impl Fn(&[SocketAddr]) -> Option<SocketAddr>,
-        now: Instant,
-    ) {
-        while let Some(failed) = first_except(&self.avoided(now)).filter(|first| *first != server) {
-            self.avoid(failed, now);
+    /// Records the servers that were asked before this one, and have not accepted the request.
+    pub fn connected(&mut self, server: SocketAddr, servers: &Client) {
+        while self.tried.contains(&server)
+            && let Some(refusing) = servers.server_except(&self.tried)
+        {
+            self.leave(refusing, servers);
         }
     }
 
-    /// Returns whether the replica must connect to another server. `first_except` returns the server that requests of
-    /// this agent would use without some servers. It changes regularly, to distribute the load.
-    pub fn must_leave(
-        &mut self,
-        Followed { server, since, is_lagging, is_direct }: Followed,
-        first_except: impl Fn(&[SocketAddr]) -> Option<SocketAddr>,
-        now: Instant,
-    ) -> bool {
+    /// Returns whether the replica must connect to another server.
+    pub fn must_leave(&mut self, followed: Followed, servers: &Client, now: Instant) -> bool {
+        let Followed { server, since, preferred, is_lagging, is_direct } = followed;
         if !is_lagging {
-            self.avoided.retain(|(other, _)| *other != server);
-            return first_except(&self.avoided(now)) != Some(server);
+            self.tried.clear();
+            // The table prefers another server from time to time, to distribute the load.
+            let has_changed = |other| other != server && Some(other) != preferred;
+            return !servers.has_server(server) || servers.preferred_server().is_some_and(has_changed);
         }
-        self.avoid(server, now);
+        self.leave(server, servers);
         // If all servers lag, there is probably no leader. The pause limits the connections of thousands of agents.
         let is_pause_over = now - since >= if is_direct { REPLICA_LAG_MAX } else { INDIRECT_PAUSE };
-        first_except(&self.avoided(now)).is_some() || is_pause_over && first_except(&[server]).is_some()
+        servers.server_except(&self.tried).is_some()
+            || is_pause_over && servers.server_except(&[server]).is_some()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lictor_rpc::REPLICA_REPORT_INTERVAL;
+    use lictor_rpc::{Address, REPLICA_REPORT_INTERVAL};
+
+    /// Returns a table with servers in the order of their ports.
+    fn table(count: u16) -> Client {
+        let server = |port| Address { name: "server".into(), address: ([10, 0, 0, 1], port).into() };
+        let servers = Vec::from_iter((0..count).map(server));
+        let client = Client::new(Default::default(), Default::default());
+        client.update(&servers, 0);
+        servers[1..].iter().for_each(|server| client.server_failed(server.address));
+        client
+    }
 
     /// Simulates a replica for a minute. `lags` says whether a server lags at a time in seconds. Returns the times of
     /// the connections, and the numbers of their servers.
     fn connections(count: u16, lags: impl Fn(u16, u64) -> bool) -> Vec<(u64, u16)> {
-        let servers: Vec<SocketAddr> = (0..count).map(|port| ([10, 0, 0, 1], port).into()).collect();
-        let first_except = |except: &[SocketAddr]| servers.iter().find(|it| !except.contains(it)).copied();
-        let (mut choice, start, mut found) = (ServerChoice::default(), Instant::now(), Vec::new());
+        let servers = table(count);
+        let (mut search, start, mut found) = (Search::default(), Instant::now(), Vec::new());
         let mut now = start;
-        while now - start < AVOID_TIME {
-            let avoided = choice.avoided(now);
-            let (server, since) = (first_except(&avoided).unwrap_or_else(|| avoided[0]), now);
+        while (now - start).as_secs() < 60 {
+            let (server, since) =
+                (servers.server_except(&search.tried).unwrap_or_else(|| search.tried[0]), now);
+            let preferred = servers.preferred_server();
             found.push(((now - start).as_secs(), server.port()));
-            while now - start < AVOID_TIME {
+            while (now - start).as_secs() < 60 {
                 let is_lagging = lags(server.port(), (now - start).as_secs());
-                if choice.must_leave(
-                    Followed { server, since, is_lagging, is_direct: true },
-                    first_except,
+                if search.must_leave(
+                    Followed { server, since, preferred, is_lagging, is_direct: true },
+                    &servers,
                     now,
                 ) {
                     break;
@@ -112,16 +110,20 @@ mod tests {
 
     #[test]
     fn server_that_refuses_the_request_is_no_reason_to_leave_another_one() {
-        let servers: [SocketAddr; 2] = [1, 2].map(|port| ([10, 0, 0, 1], port).into());
-        let first_except = |except: &[SocketAddr]| servers.iter().find(|it| !except.contains(it)).copied();
+        let servers = table(2);
+        let server = ([10, 0, 0, 1], 1).into();
         for is_lagging in [false, true] {
-            let (mut choice, now) = (ServerChoice::default(), Instant::now());
-            choice.connected(servers[1], first_except, now);
-            assert!(!choice.must_leave(
-                Followed { server: servers[1], since: now, is_lagging, is_direct: true },
-                first_except,
-                now
-            ));
+            let mut search = Search { tried: vec![server] };
+            search.connected(server, &servers);
+            let since = Instant::now();
+            let followed = Followed {
+                server,
+                since,
+                preferred: servers.preferred_server(),
+                is_lagging,
+                is_direct: true,
+            };
+            assert!(!search.must_leave(followed, &servers, since));
         }
     }
 

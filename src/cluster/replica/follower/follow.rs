@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::{
@@ -52,8 +52,8 @@ impl Replica {
                 wants_coordinates: self.0.node_cache.is_some(),
                 ..ReplicaRequest::default()
             };
-            let avoided = retry.choice.avoided(Instant::now());
-            let fault = match self.0.rpc.replica_avoiding(request, &avoided).await {
+            let tried = retry.search.tried.clone();
+            let fault = match self.0.rpc.replica_avoiding(request, &tried).await {
                 Ok(stream) => match self.receive(stream, &token, &mut retry).await {
                     // Connect to the newly selected server, or with the new token.
                     Ok(()) => continue,

@@ -37,7 +37,7 @@ pub(super) enum Fault {
 }
 
 impl Replica {
-    /// Receives changes until the token of this agent is another one, or until `choice` selects another server.
+    /// Receives changes until the token of this agent is another one, or until it must follow another server.
     pub(super) async fn receive(
         &self,
         mut stream: ReplicaStream,
@@ -46,8 +46,8 @@ impl Replica {
     ) -> Result<(), Fault> {
         let (mut parts, mut bytes) = (Vec::new(), 0);
         let (server, since, mut silence_max) = (stream.server(), Instant::now(), SERVER_TIMEOUT);
-        let first_except = |except: &[SocketAddr]| self.0.rpc.server_except(except);
-        retry.choice.connected(server, first_except, since);
+        let preferred = self.0.rpc.preferred_server();
+        retry.search.connected(server, &self.0.rpc);
         let mut has_received = false;
         loop {
             let part = tokio::select! {
@@ -55,7 +55,7 @@ impl Replica {
                 () = self.0.token.changed(token) => return Ok(()),
             };
             let part = part.map_err(|error| {
-                retry.choice.avoid(server, Instant::now());
+                retry.search.leave(server, &self.0.rpc);
                 if matches!(error, CallError::Forbidden(_)) {
                     return Fault::Rejected(error, stream.datacenter_id().filter(|_| self.is_direct()));
                 }
@@ -113,8 +113,8 @@ impl Replica {
             if is_lagging {
                 self.use_own_registrations();
             }
-            let followed = Followed { server, since, is_lagging, is_direct: self.is_direct() };
-            if retry.choice.must_leave(followed, first_except, Instant::now()) {
+            let followed = Followed { server, since, preferred, is_lagging, is_direct: self.is_direct() };
+            if retry.search.must_leave(followed, &self.0.rpc, Instant::now()) {
                 if is_lagging {
                     tracing::debug!(%server, "a server may lack changes of the catalog: following another one");
                     self.blame(server);

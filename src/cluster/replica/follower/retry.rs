@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::replica::choice::ServerChoice;
+use crate::replica::choice::Search;
 use lictor_io::{backoff::Backoff, supervisor::Job};
 use lictor_rpc::CallError;
 
@@ -24,7 +24,7 @@ pub(super) struct Retry {
     pub(super) needs_complete_copy: bool,
     /// Number of times in a row that the catalog was too large.
     pub(super) too_large: u32,
-    pub(super) choice: ServerChoice,
+    pub(super) search: Search,
     /// The jobs that succeed with each batch that is applied.
     pub(super) jobs: Vec<Job>,
 }

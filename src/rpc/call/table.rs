@@ -1,0 +1,48 @@
+//! Lets the users of a client read and update its table of servers.
+
+use std::{net::SocketAddr, time::Duration};
+
+use tokio::time::Instant;
+
+use super::Client;
+
+impl Client {
+    /// Moves a server that does not respond to the end of the list.
+    pub fn server_failed(&self, address: SocketAddr) {
+        self.shared.servers().failed(address, Instant::now().into_std());
+    }
+
+    /// Returns the server that the next call uses.
+    pub fn next_server(&self) -> Option<SocketAddr> {
+        self.server_except(&[])
+    }
+
+    /// Returns the server that the next call would use without some servers.
+    pub fn server_except(&self, tried: &[SocketAddr]) -> Option<SocketAddr> {
+        self.shared.servers().pick(tried, Instant::now().into_std()).map(|server| server.address)
+    }
+
+    /// Returns the server that the next call uses, unless it has failed recently.
+    pub fn preferred_server(&self) -> Option<SocketAddr> {
+        self.shared.servers().preferred(Instant::now().into_std())
+    }
+
+    pub fn has_server(&self, address: SocketAddr) -> bool {
+        self.shared.servers().contains(address)
+    }
+
+    /// Records the duration of a read that did not wait for a change, or `None` if it has failed.
+    pub fn read_ended(&self, duration: Option<Duration>) {
+        self.shared.servers().read_ended(duration, Instant::now().into_std());
+    }
+
+    /// Returns the duration that 95 % of those reads did not exceed.
+    pub fn usual_read_time(&self) -> Duration {
+        self.shared.servers().usual_read_time()
+    }
+
+    /// Returns the time of the last such read, if it has failed.
+    pub fn failed_read(&self) -> Option<Instant> {
+        self.shared.servers().failed_read.map(Instant::from_std)
+    }
+}
