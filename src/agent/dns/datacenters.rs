@@ -30,6 +30,7 @@ pub async fn publish(
     loop {
         changes.mark_unchanged();
         let mut current = BTreeMap::new();
+        let mut by_distance = Vec::new();
         for datacenter in datacenters.by_distance() {
             let replica = datacenter.replica();
             let is_current = |known: &Known| {
@@ -38,6 +39,7 @@ pub async fn publish(
             };
             let former = known.remove(datacenter.name()).filter(is_current);
             let entry = former.unwrap_or_else(|| Known::new(&datacenter, replica, &settings));
+            by_distance.push(entry.published.clone());
             current.insert(datacenter.name().clone(), entry);
         }
         known = current;
@@ -46,8 +48,7 @@ pub async fn publish(
             true => UnknownDatacenters::Possible,
             false => UnknownDatacenters::Missing,
         };
-        let all = known.values().map(|known| known.published.clone());
-        published.store(Arc::new(dns::Datacenters::new(all, unknown)));
+        published.store(Arc::new(dns::Datacenters::new(by_distance, unknown)));
         // `datacenters` owns the sender, so this cannot fail.
         drop(changes.changed().await);
     }
