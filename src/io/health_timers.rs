@@ -65,6 +65,10 @@ const _: () = {
         fit_into(&[LEADER_TRIAL_WAIT], STALL_WAIT),
         "a leader would hand over before its trials have a result"
     );
+    assert!(
+        fit_into(&[REPLICA_LAG_MAX], LEADER_TRIAL_WAIT),
+        "the catalog of a stuck leader would count as current"
+    );
     assert!(fit_into(&[REPORT_WAIT], REPORT_DELAY), "a host would return before its failures are written");
     assert!(fit_into(&[REPORT_DELAY], WRITE_WAIT), "a report would end before its host has returned");
     assert!(

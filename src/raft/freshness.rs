@@ -12,7 +12,7 @@ use std::{
 use tokio::time::Instant;
 
 use super::Leadership;
-use lictor_io::mutex::lock;
+use lictor_io::{health_timers::LEADER_TRIAL_WAIT, mutex::lock};
 
 /// Records whether the catalog is fresh. Clones share their state.
 #[derive(Clone, Default)]
@@ -29,6 +29,8 @@ struct Progress {
     target: Option<(u64, Instant)>,
     /// The catalog contains all writes that were confirmed before this time.
     confirmed_at: Option<Instant>,
+    /// Since when this server knows that the leader cannot commit.
+    stuck_since: Option<Instant>,
 }
 
 /// The catalog is not fresh any more if this server lacks entries for this time, for example because its disk is full.
@@ -71,6 +73,16 @@ impl Freshness {
     /// Returns the time before which all confirmed writes are in the catalog.
     pub fn confirmed_at(&self) -> Option<Instant> {
         lock(&self.progress).confirmed_at
+    }
+
+    /// Records whether the leader has been unable to commit for [`LEADER_TRIAL_WAIT`].
+    pub fn set_stuck(&self, is_stuck: bool, now: Instant) {
+        let since = &mut lock(&self.progress).stuck_since;
+        *since = is_stuck.then(|| since.unwrap_or(now));
+    }
+
+    pub fn stuck_for(&self) -> Option<Duration> {
+        lock(&self.progress).stuck_since.map(|since| since.elapsed() + LEADER_TRIAL_WAIT)
     }
 
     fn set_fresh(&self) {

@@ -40,6 +40,7 @@ pub async fn follow(raft: Raft, freshness: Arc<Freshness>) {
             _ if lags => CatalogState::Forwarded,
             (false, _) => CatalogState::Incomplete,
             (true, false) => CatalogState::Stale,
+            (true, true) if raft.stuck_for().is_some() => CatalogState::Stale,
             (true, true) => CatalogState::Current,
         };
         if freshness.of_catalog() != state {

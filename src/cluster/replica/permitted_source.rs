@@ -166,7 +166,7 @@ impl Source for PermittedSource {
     }
 
     fn age(&self) -> Option<Duration> {
-        self.raft.catalog_age()
+        Source::age(&self.raft)
     }
 
     fn scope(&self) -> ReadScope {

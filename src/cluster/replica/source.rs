@@ -53,7 +53,7 @@ impl Source for Raft {
     }
 
     fn age(&self) -> Option<Duration> {
-        self.catalog_age()
+        self.catalog_age().map(|age| age.max(self.stuck_for().unwrap_or_default()))
     }
 }
 

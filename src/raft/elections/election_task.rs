@@ -247,7 +247,9 @@ impl ElectionTask {
             self.network.election().progress(term).is_some_and(|progress| progress.needs_trial(seen, start));
         let result = if needs_trial { self.trial(LEADER_TRIAL_WAIT).await } else { Ok(()) };
         if let Some(progress) = self.network.election().progress(term) {
-            progress.check_ended(result, start, Instant::now());
+            let now = Instant::now();
+            progress.check_ended(result, start, now);
+            self.freshness.set_stuck(progress.successor_trial(false, now).is_some(), now);
         }
     }
 

@@ -124,6 +124,9 @@ impl Writer {
                 Space::Exhausted => false,
             };
             let (batch, rejected): (Vec<_>, Vec<_>) = batch.into_iter().partition(fits);
+            if space == Space::Exhausted && !rejected.is_empty() {
+                self.raft.reserve_is_exhausted();
+            }
             reject(rejected, ProposeError::DiskFull);
             if !batch.is_empty() {
                 self.write(batch).await;

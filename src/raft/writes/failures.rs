@@ -1,6 +1,6 @@
 //! Reports to operators why this server cannot write, and to the leader that requests to it fail.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use tokio::time::Instant;
 
@@ -23,6 +23,20 @@ impl Raft {
             return Some(Stall(Cause::DiskHangs));
         }
         self.network.election().obstacle(Instant::now()).map(|obstacle| Stall(Cause::Leader(obstacle)))
+    }
+
+    /// Returns for how long the leader has been unable to commit. The catalog then has all confirmed writes, but lacks the
+    /// changes of health since. `None` if it works, or has only just begun to fail.
+    pub fn stuck_for(&self) -> Option<Duration> {
+        self.freshness.stuck_for()
+    }
+
+    /// Records that this leader has no space even for changes of health. It then tests whether it can still commit.
+    pub(crate) fn reserve_is_exhausted(&self) {
+        let mut election = self.network.election();
+        if let Some(progress) = election.leads_in().and_then(|term| election.progress(term)) {
+            progress.doubted();
+        }
     }
 
     /// Records that a request to the leader takes long. The leader then tests whether it can still commit.

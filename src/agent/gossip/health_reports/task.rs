@@ -13,9 +13,12 @@ use lictor_cluster::{Cluster, local::Registrations, now};
 use lictor_gossip::Pool;
 use lictor_io::{atomic_file, clock::next_round, health_timers::EVIDENCE_INTERVAL, task::spawn_blocking};
 
-/// Returns whether this agent has no contact with a leader. Writes that are denied or slow do not count.
+/// Returns whether this agent has no contact with a leader that can commit. Writes that are denied or slow do not count.
 pub fn is_cut_off(cluster: &Cluster, registrations: &Registrations) -> bool {
-    let Some(client) = cluster.client() else { return !cluster.contact().has_leader };
+    let Some(client) = cluster.client() else {
+        return !cluster.contact().has_leader
+            || cluster.raft().is_some_and(|raft| raft.stuck_for().is_some());
+    };
     // Without a replica, only a failed write shows that the servers have no leader.
     let has_no_replica = client.replica().state().borrow().is_unusable;
     client.connected_until().is_none_or(|until| until <= Instant::now())
