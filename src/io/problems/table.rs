@@ -329,7 +329,7 @@ table! {
     }
 
     /// Any other problem. See also [gossip that disagrees with the
-    /// catalog](../outages.md#hosts-that-fail-while-the-servers-are-down), [missing lines of the audit
+    /// catalog](../outages.md#what-gossip-adds), [missing lines of the audit
     /// log](../audit.md#missing-lines), and [hosts](../hosts.md).
     WorkFails = "work_fails", Problem, is_counted: true {
         ServiceListensElsewhere = "service_listens_elsewhere",
