@@ -49,13 +49,11 @@ exceptions! {
     OldStoredReplica: Choice("members.md", "A power failure loses the changes since the replica was last saved"),
     ClientLosesOtherDatacenter: Choice("dns.md", "Other queries are forwarded, and fail while `south` cannot be reached"),
     AuditLineNearCrash: Choice("reference/audit-lines.md", "The lines of its last requests are then missing"),
-    StatusMissesOtherDatacenter: KnownDefect("A wrong answer for another datacenter can be unmarked, with a green status."),
-    UnwrittenFailure: KnownDefect("The catalog lacks a failure that its host can neither write nor report with a signature."),
-    UnreportedFailure: KnownDefect("A host gossips a failure only without a leader, and only if its own catalog lacks it."),
-    LeaderCannotStore: KnownDefect("Agents believe a leader that cannot commit, although gossip shows a dead host."),
-    LaggingServerGoesBack: KnownDefect("A lagging server alternates between the leader's answers and its older ones."),
+    UnsignedReport: Choice("outages.md", "Without signatures, only DNS and gRPC in the same datacenter follow a report"),
+    DeniedWrite: Choice("reference/stale-responses.md", "Denied writes cause no report"),
+    WrittenFailure: Choice("reference/stale-responses.md", "A host does not report a failure that it has written"),
+    JoinNeedsTcp: Choice("reference/stale-responses.md", "An agent that starts gets its list of members over TCP"),
     HostMissesNewKey: KnownDefect("A removal or a rotation cuts off a good host that cannot fetch or save the new key."),
-    JoinNeedsTcp: KnownDefect("An agent that starts without working TCP does not learn which members have failed."),
 
     // Combinations that are left out. Their counts are seeds or skipped checks.
     RestoreNeedsPrimary: Choice("backup.md", "A secondary datacenter needs [a token of the primary one]"),

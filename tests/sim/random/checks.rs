@@ -6,8 +6,8 @@ use hickory_proto::op::ResponseCode;
 use serde_json::Value;
 
 use super::{
-    clients::Kept, expected::check_answer, facts::Facts, fault::Fault, secondary::Secondary,
-    verdict::Observer,
+    clients::Kept, expected::check_answer, facts::Facts, fault::Fault, followers::compare_with_grpc,
+    secondary::Secondary, verdict::Observer,
 };
 use crate::{
     api::{Answer, Api},
@@ -66,17 +66,15 @@ pub fn check_answers(world: &mut World, faults: &[Fault]) {
             if Exception::LacksRights.excuses(host.lacks_rights)
                 || Exception::ExitAfterFailedSync.excuses(facts.hosts[at].may_exit)
                 || Exception::NoDescriptors.excuses(!world.network.machine(at).has_free_descriptors())
-                || Exception::UnwrittenFailure.excuses(has_unwritten_failure)
+                || Exception::DeniedWrite.excuses(has_unwritten_failure)
             {
                 return Ok(());
             }
             let checked = world.datacenters().iter().try_for_each(|datacenter| {
-                check_answer(
-                    &facts,
-                    at,
-                    datacenter,
-                    &host.api.resolve(&format!("web.service.{datacenter}.consul"))?,
-                )?;
+                let name = format!("web.service.{datacenter}.consul");
+                let answer = host.api.resolve(&name)?;
+                check_answer(&facts, at, datacenter, &answer)?;
+                compare_with_grpc(host.api, &name, &answer)?;
                 // The token of the test belongs to the primary datacenter.
                 if [datacenter, PRIMARY].iter().any(|name| !facts.can_write(at, name)) {
                     return Ok(());

@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use hickory_proto::op::ResponseCode;
 
-use super::facts::{Facts, Reach};
+use super::{
+    facts::{Facts, Reach},
+    knowledge::report_obstacle,
+};
 use crate::{api::Answer, exceptions::Exception};
 
 /// Checks the answer of an agent for the service `web` of a datacenter. The rules in `model` say when it may be SERVFAIL.
@@ -19,8 +22,8 @@ pub fn check_answer(facts: &Facts, at: usize, datacenter: &str, answer: &Answer)
     let reach = facts.reach_of(at, datacenter);
     let (is_right, expected) = match reach {
         Reach::None => (is_marked, "a stale response".into()),
-        Reach::Full => (is_true, format!("{living:?}")),
-        Reach::Partial => (is_true || is_marked, format!("{living:?} or a stale response")),
+        Reach::Full if facts.can_store(datacenter) => (is_true, format!("{living:?}")),
+        Reach::Full | Reach::Partial => (is_true || is_marked, format!("{living:?} or a stale response")),
     };
     if is_right {
         return Ok(());
@@ -28,14 +31,11 @@ pub fn check_answer(facts: &Facts, at: usize, datacenter: &str, answer: &Answer)
     let differs_by_exits =
         answer.addresses.symmetric_difference(&living).all(is_unsteady) && !answer.is_stale;
     // The catalog lacks the failed check of a member that cannot write.
-    let is_unwritten = |host: &usize| {
-        !facts.hosts[*host].serves && facts.reach(*host) != Reach::Full && !facts.reports_to_leader(*host)
-    };
-    let excuse = Exception::first([
-        (differs_by_exits, Exception::ExitAfterFailedSync),
-        (!facts.can_store(datacenter), Exception::LeaderCannotStore),
-        (members.iter().any(is_unwritten), Exception::UnwrittenFailure),
-    ]);
+    let mut unwritten =
+        members.iter().filter(|host| !facts.hosts[**host].serves && facts.reach(**host) != Reach::Full);
+    let excuse = differs_by_exits
+        .then_some(Exception::ExitAfterFailedSync)
+        .or(unwritten.find_map(|host| report_obstacle(facts, *host)));
     let excuse = excuse.filter(|_| reach != Reach::None);
     excuse
         .map(Exception::count)

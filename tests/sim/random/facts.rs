@@ -37,6 +37,8 @@ pub struct HostFacts {
     pub has_poor_network: bool,
     /// Whether it lacks descriptors or loses large packets, so that only some of its requests work.
     pub is_hampered: bool,
+    /// Whether it cannot open connections to port 8300. Its old ones work.
+    pub lacks_connections: bool,
     /// Whether its syncs fail, hang or are very slow.
     pub has_sick_disk: bool,
     /// Whether its syncs fail, or its agent is stopping because one has failed. A server exits after each such failure.
@@ -128,6 +130,7 @@ impl Place {
                 quality.loss_percent > LOSS_PERCENT_MAX || quality.delay_millis_max > DELAY_MILLIS_MAX
             }),
             is_hampered: links.narrow.contains(&address.into()) || !self.machine.has_free_descriptors(),
+            lacks_connections: links.without_new_connections.contains(&(address.into(), 8300)),
             has_sick_disk: disk.slowness() > SLOWNESS_MILLIS_MAX
                 || matches!(disk.syncs(), Syncs::Fail | Syncs::Hang | Syncs::Take(_)),
             may_exit: disk.syncs() == Syncs::Fail
@@ -217,6 +220,7 @@ impl Facts {
         };
         let is_reliable = host.has_good_network()
             && !host.may_exit
+            && !host.lacks_connections
             && !self.majority_with(&host.datacenter, HostFacts::is_well).is_empty()
             && linked
                 .iter()
@@ -260,17 +264,6 @@ impl Facts {
                 .any(|server| server != at && is_source(server))
     }
 
-    /// Returns whether a host reaches no server, and the leader certainly gets its signed report and has space for it.
-    pub fn reports_to_leader(&self, at: usize) -> bool {
-        let host = &self.hosts[at];
-        let can_write = |server: &usize| self.gossip[at][*server] && !self.hosts[*server].is_disk_full;
-        host.is_invited
-            && host.has_good_network()
-            && self.reach(at) == Reach::None
-            && self.is_member(at)
-            && self.majority(&host.datacenter).iter().all(can_write)
-    }
-
     /// Returns whether a host runs, and gossip can show that to the leader.
     pub fn is_member(&self, at: usize) -> bool {
         let host = &self.hosts[at];
@@ -294,6 +287,6 @@ impl HostFacts {
     }
 
     pub fn is_well(&self) -> bool {
-        self.has_good_network() && !self.has_sick_disk
+        self.has_good_network() && !self.has_sick_disk && !self.lacks_connections
     }
 }

@@ -13,7 +13,10 @@ use super::{
 };
 use crate::{
     invited,
-    simulator::{disk::Syncs, links::Quality},
+    simulator::{
+        disk::Syncs,
+        links::{Quality, links},
+    },
     support::{
         run_with_input,
         security::ROOT,
@@ -62,6 +65,8 @@ pub enum Fault {
     NoDescriptors(usize),
     LoseLargePackets(usize),
     BlockPort(usize, u16),
+    /// The host cannot open connections to port 8300, and gets a write that needs a new one.
+    BlockNewConnections(usize),
     /// A host is switched off while these servers are down, and they return before it.
     DieInOutage {
         servers: Vec<usize>,
@@ -151,7 +156,9 @@ impl Fault {
     pub fn hampered_host(&self) -> Option<usize> {
         match self {
             Fault::Syncs(hosts, _) | Fault::FillDisk { hosts, .. } => Some(hosts[0]),
-            Fault::BlockPort(at, _) | Fault::LoseLargePackets(at) => Some(*at),
+            Fault::BlockPort(at, _) | Fault::BlockNewConnections(at) | Fault::LoseLargePackets(at) => {
+                Some(*at)
+            }
             _ => None,
         }
     }
@@ -245,6 +252,13 @@ impl Fault {
             Fault::NoDescriptors(at) => world.network.machine(*at).set_descriptors_free(false),
             Fault::LoseLargePackets(at) => world.network.lose_large_packets(*at),
             Fault::BlockPort(at, port) => world.network.block_port(*at, *port),
+            Fault::BlockNewConnections(at) => {
+                links().without_new_connections.insert((world.hosts[*at].address.into(), 8300));
+                say(&format!(
+                    "a large write: {:?}",
+                    world.api(*at).put("/v1/kv/large", &"x".repeat(300_000))
+                ));
+            }
             Fault::DieInOutage { servers, host } => {
                 servers.iter().for_each(|at| world.kill(*at));
                 thread::park_timeout(Duration::from_secs(fastrand::u64(..10)));
@@ -307,6 +321,7 @@ impl Fault {
                     false => world.start(*at),
                 }
             }
+            Fault::BlockNewConnections(_) => links().without_new_connections.clear(),
             Fault::DieInOutage { host, .. } => world.start(*host),
             Fault::Syncs(hosts, _) => {
                 hosts.iter().for_each(|at| world.network.machine(*at).disk.set_syncs(Syncs::Work))

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::services;
 use crate::{
-    api::Api,
+    api::{Answer, Api},
     grpc_client::GrpcClient,
     support::{exchange, index_in, security::ROOT, system::thread},
     world::World,
@@ -107,8 +107,23 @@ fn follow_stream(api: Api, seen: &Seen) {
         let responses = client.responses;
         client.receive_until(Duration::from_secs(60), |client| client.responses > responses);
         if let Some(groups) = client.endpoints.get(NAME) {
-            let address = |word: &str| word.split_once(':')?.0.parse().ok();
-            *seen.lock().unwrap() = groups.split(' ').filter_map(address).collect();
+            *seen.lock().unwrap() = addresses_in(groups);
         }
     }
+}
+
+/// Checks that a new gRPC client gets the same instances for a name as a DNS client.
+pub fn compare_with_grpc(api: Api, name: &str, answer: &Answer) -> Result<(), String> {
+    let mut client = GrpcClient::try_follow(api.0, &[name]).map_err(|error| error.to_string())?;
+    client.receive_until(Duration::from_secs(5), |client| client.endpoints.contains_key(name));
+    let found = client.endpoints.get(name).map(|groups| addresses_in(groups)).unwrap_or_default();
+    if found == answer.addresses {
+        Ok(())
+    } else {
+        Err(format!("gRPC has {found:?} for {name}, and DNS {answer:?}"))
+    }
+}
+
+fn addresses_in(groups: &str) -> BTreeSet<Ipv4Addr> {
+    groups.split(' ').filter_map(|word| word.split_once(':')?.0.parse().ok()).collect()
 }

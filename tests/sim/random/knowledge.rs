@@ -42,7 +42,7 @@ pub fn store_obstacle(
     let certain = able.iter().filter(|at| !missed.contains(at)).count();
     let has_certain_majority = certain == able.len() || unable.is_empty() || certain > unable.len();
     Exception::first([
-        (!facts.can_store(datacenter), Exception::LeaderCannotStore),
+        (!facts.can_store(datacenter), Exception::NoWorkingServers),
         (!has_all_others || !has_certain_majority, Exception::RemovedVoter),
     ])
 }
@@ -94,10 +94,24 @@ pub fn gossip_obstacle(
             !agent.responds || agent.has_poor_network || has_agent && !hears_report,
             Exception::UnreliableGossip,
         ),
-        (has_agent && facts.reach(host) != Reach::None, Exception::UnreportedFailure),
     ]);
-    // An agent that hears a leader believes its catalog, so the leader must be able to store the failure.
-    obstacle.or(store_obstacle.filter(|_| !has_agent && facts.reach(at) != Reach::None))
+    // An agent believes a leader that commits, even if only some of its gossip arrives.
+    let may_follow_leader = !has_agent && facts.reach(at) != Reach::None && store_obstacle.is_some();
+    let has_poor_server =
+        facts.servers(&agent.datacenter).any(|server| !facts.hosts[server].has_good_network());
+    obstacle.or((may_follow_leader && has_poor_server).then_some(Exception::UnreliableGossip))
+}
+
+/// Returns why the leader may not write the failure of an instance whose host cannot write it.
+pub fn report_obstacle(facts: &Facts, at: usize) -> Option<Exception> {
+    let host = &facts.hosts[at];
+    let reaches_leader = host.has_good_network()
+        && facts.is_member(at)
+        && facts.majority(&host.datacenter).iter().all(|server| facts.has_gossip(at, *server));
+    Exception::first([
+        (!host.is_invited, Exception::UnsignedReport),
+        (!reaches_leader, Exception::UnreliableGossip),
+    ])
 }
 
 /// Returns whether a query can pass through any server of both datacenters, and none of them has just come or gone.
@@ -107,6 +121,7 @@ pub fn can_forward(before: &Facts, facts: &Facts, at: usize, datacenter: &str) -
     let running = || servers().filter(|server| facts.hosts[*server].responds);
     let is_usable = |server: usize| {
         facts.hosts[server].has_good_network()
+            && !facts.hosts[server].lacks_connections
             && running().all(|other| facts.has_rpc(server, other) && facts.has_wan_gossip(server, other))
     };
     facts.reach_of(at, datacenter) == Reach::Full

@@ -40,7 +40,7 @@ use crate::{
     world::{PRIMARY, Size},
 };
 
-scenarios![faults: 0..choice::KINDS as u64, storm: 0..2, short_storm_in_one_datacenter: 0..4];
+scenarios![faults: 0..choice::KINDS as u64, storm: 0..2, short_storm_in_one_datacenter: 0..4, mass_failure: 0..2, blocked_connections: 0..2];
 
 const TWO_DATACENTERS: &[Size] = &[(3, 2), (3, 1)];
 
@@ -52,6 +52,36 @@ fn faults() {
         let leaders = [PRIMARY, "dc2"].map(|datacenter| trial.world.leader(datacenter));
         let faults = choice::select(&mut random, round, trial.world, leaders);
         trial.go_through(&faults, random);
+    });
+}
+
+/// Ten or more client agents fail together. The leader still reaches some, so it has no reason for doubt.
+fn mass_failure() {
+    let mut random = Rng::with_seed(seed());
+    Trial::run(&Setup::select(&mut random, &[(3, 14)], true), |trial| {
+        let mut hosts = trial.world.clients(PRIMARY);
+        random.shuffle(&mut hosts);
+        hosts.truncate(random.usize(10..=12));
+        hosts.extend(random.bool().then(|| trial.world.leader(PRIMARY)));
+        let fault = match seed() % 3 {
+            0 => Fault::LosePower(hosts),
+            1 => Fault::Cut { to: trial.world.others(&hosts), from: hosts, both_ways: true },
+            _ => Fault::Kill(hosts),
+        };
+        trial.go_through(&[fault], random);
+    });
+}
+
+/// A new rule of a firewall spares the open connections. Every second seed applies it to a leader.
+fn blocked_connections() {
+    let mut random = Rng::with_seed(seed());
+    Trial::run(&Setup::select(&mut random, TWO_DATACENTERS, true), |trial| {
+        let host = random.usize(..trial.world.hosts.len());
+        let leader = trial.world.leader(&trial.world.hosts[host].datacenter.clone());
+        trial.go_through(
+            &[Fault::BlockNewConnections(if seed().is_multiple_of(2) { leader } else { host })],
+            random,
+        );
     });
 }
 

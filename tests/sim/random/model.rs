@@ -17,7 +17,8 @@ use hickory_proto::op::ResponseCode;
 use super::{
     facts::{Facts, Reach, Role},
     knowledge::{
-        asks_servers, can_forward, gossip_obstacle, hears_false_failure, is_wrong, sees, store_obstacle,
+        asks_servers, can_forward, gossip_obstacle, hears_false_failure, is_wrong, report_obstacle, sees,
+        store_obstacle,
     },
 };
 use crate::{api::Answer, exceptions::Exception};
@@ -85,11 +86,17 @@ struct View {
     lacked_server_at: Option<u64>,
     /// The last time at which it was a server whose own catalog may have lagged.
     lagged_at: Option<u64>,
-    /// Since when its answers are wrong, and the last of them.
-    wrong: Option<(u64, String)>,
-    /// Since when its answers for another datacenter are wrong without a mark.
-    unnoticed_since: Option<u64>,
+    wrong: Option<Wrong>,
     instances: BTreeMap<Ipv4Addr, Instance>,
+}
+
+/// The wrong answers of one view.
+struct Wrong {
+    since: u64,
+    /// Whether they come from the current catalog of another datacenter. The status there must show the cause.
+    is_passed_on: bool,
+    /// The last of them.
+    text: String,
 }
 
 /// What one agent must know of the instance at one address. Each time is the start of a state that still lasts.
@@ -279,19 +286,19 @@ impl Model {
         let follows_leader = facts.hosts[at].responds && facts.reach(at) == Reach::Full;
         instance.may_lack_write |= has_agent && facts.reach(host) != Reach::None && !follows_leader;
         instance.may_lack_write &= !facts.hosts[host].serves && !instance.is_gone;
+        let unwritten =
+            report_obstacle(facts, host).or(self.may_miss_key(host).then_some(Exception::HostMissesNewKey));
         let obstacle = if has_agent && self.has(Suspension::LacksRights(host)) {
-            Some(Exception::UnreportedFailure)
-        } else if is_connected
-            || observer.is_connected && facts.reports_to_leader(host) && !self.may_miss_key(host)
-        {
+            Some(Exception::DeniedWrite)
+        } else if is_connected {
             None
-        } else if !is_neighbour && observer.is_connected {
-            Some(Exception::UnwrittenFailure)
+        } else if observer.is_connected && (!is_neighbour || unwritten.is_none()) {
+            unwritten
         } else {
             gossip_obstacle(facts, at, host, has_agent, observer.store_obstacle).or(Exception::first([
                 (!has_agent && !self.has_witness(at, instance), Exception::NoWitness),
                 (self.uninformed.contains(&at), Exception::JoinNeedsTcp),
-                (has_agent && instance.may_lack_write, Exception::UnreportedFailure),
+                (has_agent && instance.may_lack_write, Exception::WrittenFailure),
             ]))
         };
         follow(&mut instance.dead_since, now, is_judged && !is_healthy);
@@ -412,19 +419,19 @@ impl Model {
         let usable =
             answer.filter(|answer| matches!(answer.code, ResponseCode::NoError | ResponseCode::NXDomain));
         let is_wrong = usable.is_none_or(|answer| is_wrong(facts, at, datacenter, answer));
-        let is_unnoticed = is_wrong
+        let is_passed_on = is_wrong
             && usable.is_some_and(|answer| !answer.is_stale)
             && facts.hosts[at].datacenter != datacenter
             && facts.reach_of(at, datacenter) != Reach::None;
-        follow(&mut view.unnoticed_since, now, is_unnoticed);
-        if has_lasted(view.unnoticed_since, now, LIMIT) {
-            Exception::StatusMissesOtherDatacenter.count();
-        }
-        view.wrong = (is_wrong && !is_unnoticed).then(|| {
-            (
-                view.wrong.as_ref().map_or(now, |(since, _)| *since),
-                format!("it returns {answer:?} for {datacenter}"),
-            )
+        let since = view
+            .wrong
+            .as_ref()
+            .filter(|wrong| wrong.is_passed_on == is_passed_on)
+            .map_or(now, |wrong| wrong.since);
+        view.wrong = is_wrong.then(|| Wrong {
+            since,
+            is_passed_on,
+            text: format!("host {at} returns {answer:?} for {datacenter}"),
         });
         let has_responded = answer.is_some();
         let Some(answer) = usable else {
@@ -465,7 +472,7 @@ impl Model {
                 instance.is_gone = false;
                 *instance.dead_excuse.insert(Exception::LastResort)
             } else {
-                instance.excuse_presence(now, *address, may_be_older)?
+                instance.excuse_presence(now, *address, answer.is_stale, may_be_older)?
             });
         }
         // An answer counts once for each exception that it needs.
@@ -488,11 +495,15 @@ impl Model {
         ])
     }
 
-    /// Returns an answer of an agent that has been wrong for 30 s, so that rule 4 applies.
+    /// Returns an answer that has been wrong for 30 s, and that the status of this agent must explain by rule 4.
     pub fn long_wrong_answer(&self, at: usize) -> Option<&str> {
-        let mut wrong =
-            self.views.iter().filter(|((agent, _), _)| *agent == at).flat_map(|(_, view)| &view.wrong);
-        wrong.find(|(since, _)| since + LIMIT <= self.now).map(|(_, answer)| answer.as_str())
+        self.views.iter().find_map(|((agent, datacenter), view)| {
+            let wrong = view.wrong.as_ref().filter(|wrong| wrong.since + LIMIT <= self.now)?;
+            let origin =
+                || self.facts.servers(datacenter).find(|server| self.facts.reach(*server) == Reach::Full);
+            let responsible = if wrong.is_passed_on { origin()? } else { *agent };
+            (responsible == at).then_some(wrong.text.as_str())
+        })
     }
 }
 
@@ -511,8 +522,8 @@ impl Instance {
             let lacks_news = !has_lasted(self.knowable_since, now, LAST_RETURN);
             self.return_excuse = Exception::first([
                 (lacks_news && self.has_unseen_start, Exception::OutdatedGossip),
-                (lacks_news && self.was_hidden, Exception::UnreportedFailure),
-                (may_be_forwarded, Exception::LaggingServerGoesBack),
+                (lacks_news && self.was_hidden, Exception::OutdatedGossip),
+                (may_be_forwarded, Exception::NoWorkingServers),
             ]);
             self.is_gone |= self.return_excuse.is_none();
         }
@@ -529,9 +540,12 @@ impl Instance {
         &self,
         now: u64,
         address: Ipv4Addr,
+        is_stale: bool,
         may_be_older: bool,
     ) -> Result<Exception, Violation> {
-        if self.is_gone && !may_be_older {
+        // A lagging server that loses its leader has only its own catalog, and must say so.
+        let lacks_mark = self.return_excuse == Some(Exception::NoWorkingServers) && !is_stale;
+        if self.is_gone && !may_be_older || lacks_mark {
             return Err(Violation::BringsBack(address));
         }
         if has_lasted(self.knowable_since, now, LIMIT) {

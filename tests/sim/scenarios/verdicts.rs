@@ -4,8 +4,12 @@ use serde_json::{Value, json};
 
 use crate::{
     api::Api,
-    simulator::{links::links, now},
-    site::{Program, Site, sleep, watch_name},
+    simulator::{
+        disk::Syncs,
+        links::{Quality, links},
+        now,
+    },
+    site::{Program, Site, servers, sleep, watch_name},
     support::machine,
     world::World,
 };
@@ -18,7 +22,11 @@ scenarios![
     queries_stop_waiting_for_a_datacenter_that_was_never_reached,
     failure_on_a_host_without_servers_is_gone_for_every_consumer,
     flapping_report_causes_few_writes,
-    leader_writes_no_unsigned_report
+    leader_writes_no_unsigned_report,
+    agents_use_their_own_evidence_if_no_server_can_commit,
+    host_without_descriptors_is_named_and_returns_after_all_servers_have_restarted,
+    dns_and_http_fail_over_to_the_same_nearest_datacenter,
+    failover_and_aliases_prefer_a_living_datacenter,
 ];
 
 const DB_IN_DC2: &str = "db.service.dc2.consul";
@@ -228,4 +236,92 @@ fn leader_writes_no_unsigned_report() {
         assert!(world.api(0).resolve(DB).unwrap().addresses.is_empty());
         assert_eq!(world.api(0).get("/v1/health/state/critical").unwrap(), json!([]));
     });
+}
+
+fn agents_use_their_own_evidence_if_no_server_can_commit() {
+    let servers = servers();
+    let [oak, elm, _] = &servers;
+    let [ash, mut fir] = ["ash", "fir"].map(|name| Site::joined(name, &[&oak.invite(&[])]));
+    let mut program = Program::start();
+    elm.define(&program.service("db", json!({"interval": "1s"})));
+    [&ash, &fir].iter().for_each(|site| site.define(&json!({"name": "db"})));
+    let set_disks = |syncs, free_bytes| {
+        for server in servers.iter().map(|server| machine(&server.address.to_string())) {
+            server.disk.set_syncs(syncs);
+            server.disk.set_free_bytes(free_bytes);
+        }
+    };
+    for (syncs, free_bytes) in [(Syncs::Hang, None), (Syncs::Work, Some(0))] {
+        sleep(60);
+        watch_name(&[oak, elm, &ash], DB, &[elm, &ash, &fir], 1);
+        assert!(!Api(ash.address).resolve(DB).unwrap().is_stale);
+
+        set_disks(syncs, free_bytes);
+        fir.agent = None;
+        sleep(30);
+        watch_name(&[oak, elm, &ash], DB, &[elm, &ash], 20);
+        program.set_running(false);
+        sleep(30);
+        watch_name(&[oak, elm, &ash], DB, &[&ash], 40);
+        assert!(Api(ash.address).resolve(DB).unwrap().is_stale);
+
+        set_disks(Syncs::Work, None);
+        watch_name(&[oak, elm, &ash], DB, &[&ash], 40);
+        program.set_running(true);
+        fir.restart();
+    }
+}
+
+/// No server knows the host after the restart, and it can accept no connection for a join.
+fn host_without_descriptors_is_named_and_returns_after_all_servers_have_restarted() {
+    let mut servers = servers();
+    let ash = Site::joined("ash", &[&servers[0].invite(&[])]);
+    ash.define(&json!({"name": "db"}));
+    sleep(10);
+    machine(&ash.address.to_string()).set_descriptors_free(false);
+    servers.iter_mut().for_each(|server| server.agent = None);
+    servers.iter_mut().for_each(Site::start);
+    let [oak, ..] = &servers;
+    oak.wait_for_name(DB, &[]);
+    let status = oak.run(&["status"]);
+    assert!(!status.is_success() && status.text().contains("ash"), "{status:?}");
+
+    sleep(300);
+    machine(&ash.address.to_string()).set_descriptors_free(true);
+    sleep(40);
+    watch_name(&[oak, &ash], DB, &[&ash], 5);
+}
+
+/// Returns a server, and one with an instance of `db` in each of `dc2` and `dc3`.
+fn three_datacenters() -> [Site; 3] {
+    let oak = Site::joined("oak", &[]);
+    let [elm, yew] = [("elm", "-datacenter=dc2"), ("yew", "-datacenter=dc3")]
+        .map(|(name, flag)| Site::joined(name, &[&oak.invite(&[flag])]));
+    [&elm, &yew].iter().for_each(|site| site.define(&json!({"name": "db"})));
+    [oak, elm, yew]
+}
+
+fn dns_and_http_fail_over_to_the_same_nearest_datacenter() {
+    let [oak, far, near] = three_datacenters();
+    links().poor.push((far.address.into(), Quality { loss_percent: 0, delay_millis_max: 150 }));
+    let query = json!({"Name": "db", "Service": {"Service": "db", "Failover": {"NearestN": 1}}});
+    oak.request(&oak.token("admin"), "POST", "/v1/query", &query.to_string());
+    sleep(600);
+    assert_eq!(get(&oak, "/v1/query/db/execute")["Datacenter"], "dc3");
+    watch_name(&[&oak], "db.query.consul", &[&near], 5);
+}
+
+fn failover_and_aliases_prefer_a_living_datacenter() {
+    let [oak, mut first, second] = three_datacenters();
+    let failover = json!({"*": {"Datacenters": ["dc2", "dc3"]}});
+    let resolver = json!({"Kind": "service-resolver", "Name": "db", "Failover": failover, "Meta": {"lictor-dns": "true"}});
+    oak.administer("/v1/config", &resolver);
+    oak.define(&json!({"name": "alias", "address": DB}));
+    oak.wait_for_name("db.service.dc3.consul", &[&second]);
+    oak.wait_for_name("alias.service.consul", &[&first]);
+    first.agent = None;
+    sleep(15);
+    for name in [DB, "alias.service.consul"] {
+        watch_name(&[&oak], name, &[&second], 5);
+    }
 }
