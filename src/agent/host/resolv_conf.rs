@@ -75,8 +75,7 @@ impl Connection {
     /// Returns what was found instead.
     pub fn check(&self, resolv_conf: &str) -> Result<(), String> {
         let servers = name_servers(resolv_conf);
-        let options = resolv_conf.lines().filter_map(|line| line.strip_prefix("options"));
-        let rotates = options.flat_map(str::split_whitespace).any(|option| option == "rotate");
+        let rotates = has_option(resolv_conf, "rotate");
         let expected = self.first.ip();
         match servers.first() {
             None => Err(format!("{PATH} has no name server; expected {expected}")),
@@ -170,6 +169,12 @@ impl HostRecursors {
         }
         state.of_file = found;
     }
+}
+
+/// Returns whether the text of the file sets an option that has no value.
+pub fn has_option(text: &str, name: &str) -> bool {
+    let options = text.lines().filter_map(|line| line.strip_prefix("options"));
+    options.flat_map(str::split_whitespace).any(|option| option == name)
 }
 
 /// Returns the text of a file. One that does not exist is empty.

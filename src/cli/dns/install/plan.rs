@@ -4,8 +4,9 @@
 //! Everything that lictor writes contains a marker. Therefore a second run changes nothing, and `undo` finds
 //! all earlier changes.
 
-use std::net::SocketAddr;
+mod plain_file;
 
+use self::plain_file::{edited_original, is_stub, remaining_lines};
 use super::{
     files::{Change, File, Files, State, is_copy},
     owner::{OWNERS, Owner},
@@ -298,7 +299,7 @@ impl Plan<'_> {
             .ok_or_else(|| format!("{PATH}: found none; expected one with the name servers in use"))?;
         let (original, mut file) = match state.clone() {
             State::File(file) if is_copy(&state) => {
-                let original = self.files.read(BACKUP_PATH)?;
+                let original = self.save_edits()?.or(self.files.read(BACKUP_PATH)?);
                 (original.ok_or_else(missing_backup)?, file)
             }
             _ if self.lease_with_lictor()?.is_some() => return Ok(()),
@@ -312,8 +313,30 @@ impl Plan<'_> {
         self.set(PATH, State::File(file))
     }
 
+    /// Copies the operator's edits of our file into the saved original, and returns its new text.
+    fn save_edits(&mut self) -> Result<Option<String>, String> {
+        let current = Some(self.state(PATH)?).filter(is_copy);
+        let (Some(State::File(current)), State::File(mut original)) = (current, self.state(BACKUP_PATH)?)
+        else {
+            return Ok(None);
+        };
+        // 0.1.0 has not stored the connection.
+        let connection = Connection::parse(&self.files.read(CONNECTION_PATH)?.unwrap_or_default());
+        let server =
+            connection.map(|connection| connection.first).or(name_servers(&current.text).first().copied());
+        let edited = server.and_then(|server| {
+            edited_original(&current.text, &original.text, &format!("nameserver {}", server.ip()))
+        });
+        if let Some(edited) = &edited {
+            original.text.clone_from(edited);
+            self.set(BACKUP_PATH, State::File(original))?;
+        }
+        Ok(edited)
+    }
+
     /// Restores the original file. If another program has replaced ours, the original is outdated, and only removed.
     fn restore_name_servers(&mut self) -> Result<(), String> {
+        self.save_edits()?;
         match self.state(BACKUP_PATH)? {
             _ if !is_copy(&self.state(PATH)?) => {}
             State::Missing => return Err(missing_backup()),
@@ -383,11 +406,6 @@ fn after_options(text: &str) -> Option<usize> {
     })
 }
 
-/// Returns whether systemd-resolved has this address.
-fn is_stub(server: &SocketAddr) -> bool {
-    matches!(&*server.ip().to_string(), "127.0.0.53" | "127.0.0.54")
-}
-
 /// Returns the text without the two lines of [`Location::FirstServer`].
 fn without_first_server(text: &str) -> String {
     let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
@@ -401,34 +419,6 @@ fn without_first_server(text: &str) -> String {
 fn is_comment(line: &str) -> bool {
     let line = line.trim_start();
     line.starts_with("//") || line.starts_with('#')
-}
-
-/// Returns the lines of the old `resolv.conf` that stay after our name server.
-///
-/// The option `rotate` is removed, because the other servers do not know the names of the catalog. systemd-resolved is
-/// replaced by its servers, which are in `of_resolved`, because it would read the new file and send queries back.
-fn remaining_lines(original: &str, ours: &str, of_resolved: Option<&str>) -> String {
-    let mut servers = name_servers(ours);
-    let lines = original.lines().flat_map(|line| {
-        match of_resolved.filter(|_| name_servers(line).iter().any(is_stub)) {
-            Some(text) => text.lines().filter(|line| !name_servers(line).is_empty()).collect(),
-            None => vec![line],
-        }
-    });
-    let remaining = lines.filter_map(|line| {
-        if let Some(server) = name_servers(line).pop() {
-            let is_new = !servers.contains(&server);
-            servers.push(server);
-            return is_new.then(|| format!("{line}\n"));
-        }
-        let words: Vec<&str> = line.split_whitespace().collect();
-        if words.first() != Some(&"options") || !words.contains(&"rotate") {
-            return Some(format!("{line}\n"));
-        }
-        let words: Vec<&str> = words.into_iter().filter(|word| *word != "rotate").collect();
-        (words.len() > 1).then(|| words.join(" ") + "\n")
-    });
-    remaining.collect()
 }
 
 #[cfg(test)]

@@ -123,6 +123,41 @@ fn previous_name_servers_follow_lictor() {
 }
 
 #[test]
+fn edits_of_the_operator_outlast_another_install_and_undo() {
+    let resolver = Resolver::ResolvConf(Owner::Operator);
+    for (original, from, to, expected) in [
+        ("nameserver 10.0.0.1\n", "10.0.0.1", "10.0.0.2\nsearch lan", "nameserver 10.0.0.2\nsearch lan\n"),
+        ("nameserver 10.0.0.1\n", "127.0.0.1", "10.0.0.2", "nameserver 10.0.0.2\nnameserver 10.0.0.1\n"),
+        (
+            "options rotate\r\nnameserver 10.0.0.1",
+            "10.0.0.1",
+            "10.0.0.2",
+            "nameserver 10.0.0.2\noptions rotate\n",
+        ),
+        (
+            "nameserver 127.0.0.53\nsearch lan\n",
+            "search lan",
+            "search corp",
+            "search corp\nnameserver 127.0.0.53\n",
+        ),
+    ] {
+        for repetitions in 0..3 {
+            let mut host = Host::with(&[(PATH, original), (RESOLVED_SERVERS, "nameserver 10.0.0.9\n")]);
+            host.change(&install(resolver, &forwarding(), &host).unwrap());
+            let Some(State::File(file)) = host.0.get_mut(PATH) else { panic!("{original}") };
+            file.text = file.text.replace(from, to);
+            for _ in 0..repetitions {
+                host.change(&install(resolver, &forwarding(), &host).unwrap());
+                let text = host.read(PATH).unwrap().unwrap();
+                assert!(text.contains(to) && name_servers(&text)[0] == forwarding().server, "{text}");
+            }
+            host.change(&undo(&host).unwrap().0);
+            assert_eq!(host.read(PATH).unwrap().unwrap(), expected);
+        }
+    }
+}
+
+#[test]
 fn lines_that_would_bypass_lictor_or_cause_a_loop_are_removed() {
     let of_resolved = Some("# servers\nnameserver 10.0.0.9\nnameserver 127.0.0.1\nsearch x\n");
     for (original, expected) in [
