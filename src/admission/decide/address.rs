@@ -1,6 +1,6 @@
 //! Decides which address of its host an invited agent uses, unless its configuration has one.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +12,12 @@ pub struct Choice {
     pub ip: IpAddr,
     /// The interface of its first address. The agent returns to it, for example when a tunnel is up again.
     pub interface: String,
+    /// The other addresses of that interface. They may be floating ones, so the agent takes one only after a long wait.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub beside: Vec<IpAddr>,
+    /// The addresses that the agent has lost, the oldest first. It returns to one that is back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former: Vec<IpAddr>,
 }
 
 /// The addresses and the routes of a host.
@@ -24,22 +30,56 @@ pub struct Network {
     pub to_internet: Vec<IpAddr>,
 }
 
+/// Time for which an agent waits for an address of its interface. After that, it takes one of another interface.
+const INTERFACE_WAIT: Duration = Duration::from_secs(60);
+/// Time for which an agent waits before it takes an address that its interface has had beside its own.
+const SECOND_ADDRESS_WAIT: Duration = Duration::from_secs(300);
+/// Number of lost addresses that an agent remembers.
+const FORMER_MAX: usize = 4;
 const LOOPBACK: &str = "lo";
 /// The names of the bridges for containers and virtual machines start with one of these. Other hosts do not reach them.
 const BRIDGES: [&str; 8] = ["docker", "br-", "podman", "cni", "virbr", "lxcbr", "lxdbr", "veth"];
 
 impl Choice {
-    /// Returns the address to use now: this one, or else a new one of its interface. `None` if there is neither.
+    pub fn new(ip: IpAddr, interface: &str) -> Choice {
+        Choice { ip, interface: interface.into(), beside: Vec::new(), former: Vec::new() }
+    }
+
+    /// Returns the address to use now: a former one that is back, this one, or a new one of its interface. `None` if there
+    /// is none of them.
     pub fn renewed(&self, own: &[OwnAddress]) -> Option<Choice> {
+        if self.interface == LOOPBACK {
+            return Some(self.clone());
+        }
         let is_home = |address: &&OwnAddress| {
             address.interface == self.interface && address.ip.is_ipv4() == self.ip.is_ipv4()
         };
-        let is_at_home = own.iter().filter(is_home).any(|address| address.ip == self.ip);
-        if is_at_home || self.interface == LOOPBACK {
-            return Some(self.clone());
-        }
-        let next = own.iter().find(is_home).or_else(|| own.iter().find(|address| address.ip == self.ip))?;
-        Some(Choice { ip: next.ip, ..self.clone() })
+        let home = Vec::from_iter(own.iter().filter(is_home).map(|address| address.ip));
+        let returned = self.former.iter().find(|ip| home.contains(ip));
+        let mut others = [&self.ip].into_iter().chain(&home);
+        let Some(&ip) = returned.or_else(|| others.find(|ip| home.contains(ip) && !self.beside.contains(ip)))
+        else {
+            return own.iter().any(|address| address.ip == self.ip).then(|| self.clone());
+        };
+        Some(Choice {
+            beside: home.iter().copied().filter(|other| *other != ip).collect(),
+            ..self.moved_to(ip)
+        })
+    }
+
+    /// Returns the address that reaches the servers, if [`Choice::renewed`] has found none for long enough.
+    pub fn substitute(&self, network: &Network, lost_for: Duration) -> Option<Choice> {
+        let ip = network.choose()?.ip;
+        let wait = if self.beside.contains(&ip) { SECOND_ADDRESS_WAIT } else { INTERFACE_WAIT };
+        (lost_for >= wait).then(|| self.moved_to(ip))
+    }
+
+    fn moved_to(&self, ip: IpAddr) -> Choice {
+        let lost = Some(self.ip).filter(|lost| !self.beside.contains(lost));
+        let mut former =
+            Vec::from_iter(self.former.iter().copied().chain(lost).take_while(|other| *other != ip));
+        former.drain(..former.len().saturating_sub(FORMER_MAX));
+        Choice { ip, former, ..self.clone() }
     }
 }
 
@@ -68,11 +108,11 @@ impl Network {
         };
         let exact = self.own.iter().find(|address| address.ip == source);
         let found = only(exact.or_else(|| self.own.iter().find(has_same_network)).into_iter());
-        found.or_else(|| source.is_loopback().then(|| Choice { ip: source, interface: LOOPBACK.into() }))
+        found.or_else(|| source.is_loopback().then(|| Choice::new(source, LOOPBACK)))
     }
 }
 
 fn only<'a>(mut addresses: impl Iterator<Item = &'a OwnAddress>) -> Option<Choice> {
     let OwnAddress { interface, ip } = addresses.next().filter(|_| addresses.next().is_none())?;
-    Some(Choice { ip: *ip, interface: interface.clone() })
+    Some(Choice::new(*ip, interface))
 }

@@ -30,8 +30,6 @@ pub struct AddressWatch {
 /// Name of the file in the data directory with the last [`Choice`].
 pub const ADDRESS_FILE: &str = "address.json";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for which an agent waits for an address of its interface. After that, it takes one of another interface.
-const INTERFACE_WAIT: Duration = Duration::from_secs(60);
 /// Addresses for documentation, which only a default route covers. Nothing is sent to them.
 const INTERNET: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
@@ -86,11 +84,11 @@ impl AddressWatch {
             Some(former) => {
                 let renewed = former.renewed(&own_addresses());
                 self.lost = renewed.is_none().then(|| self.lost.unwrap_or_else(Instant::now));
-                let is_overdue = self.lost.is_some_and(|lost| Instant::now() >= lost + INTERFACE_WAIT);
-                let elsewhere = || Some(Choice { ip: is_overdue.then(first)??.ip, ..former.clone() });
-                renewed
-                    .or_else(elsewhere)
-                    .ok_or_else(|| format!("the interface {} has no address", former.interface))?
+                let substitute = || former.substitute(&network(&self.servers), self.lost?.elapsed());
+                renewed.or_else(substitute).ok_or_else(|| match former.beside.is_empty() {
+                    true => format!("the interface {} has no address", former.interface),
+                    false => format!("the interface {} has lost the address {}", former.interface, former.ip),
+                })?
             }
         };
         if self.choice.as_ref() != Some(&choice)

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -35,7 +35,7 @@ use lictor_config::Config;
 use lictor_io::{
     atomic_file::{self, with_path},
     host,
-    net::has_address,
+    net::{has_address, own_addresses},
 };
 use lictor_rpc::Standing;
 
@@ -192,7 +192,11 @@ async fn plan_departure(layout: &Layout, config: &Config, is_forced: bool) -> Re
         members.iter().flatten().find(is_own).and_then(|own| own.address("0").parse::<SocketAddr>().ok());
     let standing = servers.standing(own.map_or(Ipv4Addr::UNSPECIFIED.into(), |own| own.ip()), false).await;
     // The other agent is the own one if this command cannot reach its API.
-    if matches!(standing, Some(Standing::Copy { original }) if !has_address(original)) {
+    // A successful bind would prove nothing, because `ip_nonlocal_bind` allows every address.
+    let is_here = |ip: IpAddr| {
+        ip.is_loopback() && has_address(ip) || own_addresses().iter().any(|address| address.ip == ip)
+    };
+    if matches!(standing, Some(Standing::Copy { original }) if !is_here(original)) {
         return Ok(is_copy());
     }
     if config.server && !is_forced && standing != Some(Standing::Removed) {

@@ -1,5 +1,7 @@
 //! Tests of the address that an invited agent chooses.
 
+use std::time::Duration;
+
 use crate::decide::address::{Choice, Network};
 use lictor_io::net::OwnAddress;
 
@@ -10,7 +12,7 @@ fn own(list: &str) -> Vec<OwnAddress> {
 }
 
 fn shown(choice: Option<Choice>) -> String {
-    choice.map(|Choice { ip, interface }| format!("{interface}={ip}")).unwrap_or_default()
+    choice.map(|Choice { ip, interface, .. }| format!("{interface}={ip}")).unwrap_or_default()
 }
 
 #[test]
@@ -40,7 +42,7 @@ fn first_address_is_the_one_that_reaches_the_others() {
 
 #[test]
 fn address_changes_only_if_it_has_gone_or_its_own_interface_is_back() {
-    let choice = Choice { ip: "10.0.0.1".parse().unwrap(), interface: "eth0".into() };
+    let choice = Choice::new("10.0.0.1".parse().unwrap(), "eth0");
     for (addresses, expected) in [
         ("eth0=10.0.0.2 eth0=10.0.0.1", "eth0=10.0.0.1"),
         ("eth1=10.1.0.1 eth0=fd00::1 eth0=10.0.0.2", "eth0=10.0.0.2"),
@@ -49,5 +51,35 @@ fn address_changes_only_if_it_has_gone_or_its_own_interface_is_back() {
         ("ens3=10.0.0.1 eth0=10.2.0.1", "eth0=10.2.0.1"),
     ] {
         assert_eq!(shown(choice.renewed(&own(addresses))), expected, "{addresses}");
+    }
+}
+
+/// A step has the last numbers of the addresses of `eth0`, how many seconds they have lasted, and the expected choice. The
+/// agent starts at 1, and the route to the servers uses the first address.
+#[test]
+fn floating_address_does_not_replace_the_own_one_for_good() {
+    let address = |number: char| format!("eth0=10.0.0.{number}");
+    for (title, steps) in [
+        ("gap of DHCP", "19 0 1; 9 0 -; 9 299 -; 91 0 1"),
+        ("long gap", "19 0 1; 9 300 9; 9 0 9; 91 0 1; 9 0 -"),
+        ("new lease", "19 0 1; 92 0 2; 9 0 -; 92 0 2"),
+        ("new lease after a long gap", "19 0 1; 9 300 9; 92 0 2; 92 0 2"),
+        ("floating address arrives in the gap", "1 0 1; 9 0 9; 91 0 1; 9 0 -"),
+        ("the same after several leases", "2 0 2; 3 0 3; 4 0 4; 5 0 5; 6 0 6; 9 0 9; 96 0 6"),
+    ] {
+        let mut choice: Choice = serde_json::from_str(r#"{"ip": "10.0.0.1", "interface": "eth0"}"#).unwrap();
+        for step in steps.split("; ") {
+            let [numbers, secs, expected] = Vec::from_iter(step.split(' '))[..] else { panic!("{step}") };
+            let own = own(&Vec::from_iter(numbers.chars().map(address)).join(" "));
+            let network = Network { to_servers: Some(vec![own[0].ip]), own, ..Network::default() };
+            let lost_for = Duration::from_secs(secs.parse().unwrap());
+            let next = choice.renewed(&network.own).or_else(|| choice.substitute(&network, lost_for));
+            assert_eq!(
+                shown(next.clone()),
+                String::from_iter(expected.trim_matches('-').chars().map(address)),
+                "{title}: {step}"
+            );
+            choice = serde_json::from_str(&serde_json::to_string(&next.unwrap_or(choice)).unwrap()).unwrap();
+        }
     }
 }
