@@ -280,6 +280,8 @@ pub struct Recursor {
 pub enum Protocol {
     /// UDP, and TCP if the response is too large.
     Plain,
+    /// The same for a name server from `resolv.conf`, which is asked as the C library would. It may need TCP for all queries.
+    Inherited { needs_tcp: bool },
     /// DNS over TLS. The recursor must have a certificate for this name.
     Tls(ServerName<'static>),
     /// DNS over HTTPS at this URL. The recursor must have a certificate for this name.
@@ -303,7 +305,7 @@ impl fmt::Display for Recursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let addr = self.addr;
         match &self.protocol {
-            Protocol::Plain => write!(f, "{addr}"),
+            Protocol::Plain | Protocol::Inherited { .. } => write!(f, "{addr}"),
             Protocol::Tls(ServerName::IpAddress(_)) => write!(f, "tls://{addr}"),
             Protocol::Tls(name) => write!(f, "tls://{addr}#{}", name.to_str()),
             Protocol::Https(ServerName::IpAddress(_), uri) => write!(f, "https://{addr}{}", uri.path()),

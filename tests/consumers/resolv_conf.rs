@@ -79,6 +79,26 @@ eventually refuses
     }
 }
 
+/// The company's server responds only after the public one has denied the name.
+#[test]
+fn later_name_server_does_not_deny_a_slow_inner_name() {
+    require!("dnsmasq", "dig", "getent", NAMESPACES);
+    run_script(
+        r#"
+former 127.0.0.2 --no-resolv --address=/example.com/192.0.2.7 --address=/corp.example/10.0.0.7
+company=$!
+former 127.0.0.3 --no-resolv --local=/corp.example/ --log-queries --log-facility=- 2>public.log
+printf 'nameserver 127.0.0.2\nnameserver 127.0.0.3\n' >/etc/resolv.conf
+agent -config-file="$SHIPPED" -data-dir=data
+"$LICTOR" dns install -resolver=resolv.conf -apply
+kill -STOP $company
+(eventually grep -q 'db.corp.example is NXDOMAIN' public.log || true; kill -CONT $company) &
+ip address add 10.0.0.1/32 dev lo
+getent ahostsv4 db.corp.example | grep 10.0.0.7
+"#,
+    );
+}
+
 #[test]
 fn installation_that_cannot_succeed_changes_nothing() {
     require!("dnsmasq", "dig", NAMESPACES);

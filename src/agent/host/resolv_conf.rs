@@ -189,10 +189,11 @@ fn read_text(path: &str) -> io::Result<String> {
 fn recursors(text: &str, listeners: &[SocketAddr]) -> Vec<Recursor> {
     let is_own = |addr: &SocketAddr| listeners.iter().any(|listener| is_this_agent(listener, addr));
     let servers = name_servers(text);
+    let needs_tcp = has_option(text, "use-vc");
     let mut found = Vec::new();
     if servers.first().is_some_and(is_own) {
         for addr in servers.into_iter().filter(|addr| !is_own(addr) && !addr.ip().is_unspecified()) {
-            let recursor = Recursor { addr, protocol: RecursorProtocol::Plain };
+            let recursor = Recursor { addr, protocol: RecursorProtocol::Inherited { needs_tcp } };
             if found.len() < RECURSORS_MAX && !found.contains(&recursor) {
                 found.push(recursor);
             }

@@ -104,11 +104,12 @@ impl Question {
         key.into()
     }
 
-    /// Encodes the query. It always asks for recursion and for the AD flag (RFC 6840 §5.7). Without a marker
-    /// it has no OPT record.
+    /// Encodes the query. It always asks for recursion. With a marker, it has an OPT record and asks for the AD flag
+    /// (RFC 6840 §5.7). Some old servers drop queries with either.
     pub fn packet(&self, id: u16, marker: Option<&LoopMarker>) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER_BYTES + self.name.len() + 27);
-        wire::put_header(&mut out, id, [RD, AD | if self.cd { CD } else { 0 }]);
+        let authentic = if marker.is_some() { AD } else { 0 };
+        wire::put_header(&mut out, id, [RD, authentic | if self.cd { CD } else { 0 }]);
         out.extend_from_slice(&self.name);
         wire::put_u16(&mut out, self.qtype);
         wire::put_u16(&mut out, self.qclass);

@@ -119,7 +119,9 @@ impl Connections {
         let stream = net::Stream::connect(recursor.addr).await?;
         stream.close_if_peer_dies()?;
         let connected = match &recursor.protocol {
-            Protocol::Plain => Connection::tls(stream, clients.for_tls(), recursor.addr.ip().into()).await,
+            Protocol::Plain | Protocol::Inherited { .. } => {
+                Connection::tls(stream, clients.for_tls(), recursor.addr.ip().into()).await
+            }
             Protocol::Tls(name) => Connection::tls(stream, clients.for_tls(), name.clone()).await,
             Protocol::Https(name, uri) => {
                 Connection::https(stream, clients.for_https(), name.clone(), uri).await

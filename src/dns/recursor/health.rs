@@ -43,7 +43,7 @@ pub enum HealthChange {
 }
 
 /// Number of failures in a row after which a recursor counts as failed.
-const FAILURES_MAX: u32 = 3;
+pub const FAILURES_MAX: u32 = 3;
 /// Pauses before the probes of a failed recursor.
 const RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
 /// Number of failures in a row after which a recursor is down. One query without a response causes this many.

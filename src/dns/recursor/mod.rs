@@ -21,6 +21,7 @@ pub mod fuzz;
 mod health;
 mod hedging;
 mod https;
+mod inherited;
 mod opaque;
 mod response;
 mod transport;
@@ -45,6 +46,7 @@ use codec::Key;
 use connections::Connections;
 use health::{Health, HealthChange};
 use hedging::{HedgedQuery, Step};
+use inherited::NameServer;
 use response::Response;
 use transport::QueryError;
 
@@ -77,6 +79,8 @@ struct Shared {
     connections: Arc<Connections>,
     /// Limits the queries that are sent at the same time. Each of them may need a socket.
     sockets: Arc<Semaphore>,
+    /// Each client that waits for a result holds a clone, which counts it.
+    waiting: Arc<()>,
 }
 
 struct State {
@@ -85,6 +89,7 @@ struct State {
     forward: DomainRecursors,
     cache: Cache,
     health: Health,
+    inherited: HashMap<Recursor, Arc<NameServer>, ahash::RandomState>,
     /// Queries that are waiting for recursors. Equal queries share one result.
     in_flight: HashMap<Key, watch::Receiver<Option<LookupResult>>, ahash::RandomState>,
     random: fastrand::Rng,
@@ -133,13 +138,25 @@ impl Recursors {
             forward: DomainRecursors::default(),
             cache: Cache::default(),
             health: Health::new(&[]),
+            inherited: HashMap::default(),
             in_flight: HashMap::default(),
             random: fastrand::Rng::new(),
         };
         let (state, sockets) = (Mutex::new(state), Arc::new(Semaphore::new(SOCKETS_MAX)));
         let connections = Connections::new(runtime.clone(), tasks.clone(), stop.clone(), tls);
         let connections = Arc::new(connections);
-        let shared = Shared { runtime, tasks, stop, marker, is_own, counters, state, connections, sockets };
+        let shared = Shared {
+            runtime,
+            tasks,
+            stop,
+            marker,
+            is_own,
+            counters,
+            state,
+            connections,
+            sockets,
+            waiting: Arc::default(),
+        };
         Recursors { shared: Arc::new(shared) }
     }
 
@@ -194,6 +211,7 @@ impl Recursors {
                 None => self.shared.start_query(&mut state, key, question, settings),
             }
         };
+        let _waits = self.shared.waiting.clone();
         let result = result.wait_for(Option::is_some).await;
         result.ok().and_then(|result| result.clone()).unwrap_or(LookupResult::Failed(Failure::NoResponse))
     }
@@ -208,6 +226,7 @@ impl Shared {
             state.recursors = settings.recursors.clone();
             state.health = Health::new(all.iter().copied());
             state.cache = Cache::default();
+            state.inherited.clear();
             state.in_flight.clear();
             self.connections.retain(&all);
         }
@@ -251,14 +270,20 @@ impl Shared {
         let (sender, receiver) = watch::channel(None);
         state.in_flight.insert(key.clone(), receiver.clone());
         let recursors = settings.recursors_for(&question.name);
-        let plan = state.health.plan(recursors, settings.strategy, &mut state.random, now());
+        let inherited =
+            Vec::from_iter(recursors.iter().filter_map(|recursor| self.inherited(state, recursor)));
+        let configured = if inherited.is_empty() { recursors } else { &[] };
+        let plan = state.health.plan(configured, settings.strategy, &mut state.random, now());
         let (shared, settings, question) = (self.clone(), settings.clone(), Arc::new(question));
         if let Some(recursor) = plan.probe {
             self.clone().probe(recursor, question.clone(), settings.timeout);
         }
         let task = async move {
             let hedged = HedgedQuery::new(plan.order, settings.timeout / HEDGE_PART, now());
-            let query = shared.run_query(hedged, &question, &settings);
+            let query = match inherited.is_empty() {
+                true => shared.run_query(hedged, &question, &settings).left_future(),
+                false => shared.ask_inherited(&inherited, &question, &settings).right_future(),
+            };
             let Some(outcome) = shared.stop.run_until_cancelled(query).await else { return };
             let outcome = outcome.and_then(|response| {
                 let response = shared.without_foreign_records(response, &question, &settings);
@@ -311,7 +336,8 @@ impl Shared {
                     let connections = self.connections.clone();
                     queries.spawn_boxed(async move {
                         let _permit = permit;
-                        let outcome = transport::ask(&connections, &recursor, &question, &marker, timeout);
+                        let outcome =
+                            transport::ask(&connections, &recursor, &question, Some(&marker), timeout);
                         let outcome = outcome.await;
                         (recursor, outcome)
                     });
@@ -351,7 +377,8 @@ impl Shared {
         let shared = self.clone();
         let probe = async move {
             let _permit = permit;
-            let query = transport::ask(&shared.connections, &recursor, &question, &shared.marker, timeout);
+            let query =
+                transport::ask(&shared.connections, &recursor, &question, Some(&shared.marker), timeout);
             if let Some(outcome) = shared.stop.run_until_cancelled(query).await {
                 let _response = shared.record_outcome(&recursor, outcome);
             }
@@ -367,14 +394,16 @@ impl Shared {
     ) -> Result<Response, QueryError> {
         match outcome {
             // A recursor that refuses one query may still answer others.
-            Ok(_) | Err(QueryError::Unusable(_)) => {
-                if lock(&self.state).health.record_response(recursor) == Some(HealthChange::Recovered) {
-                    tracing::info!(address = %recursor, "the {} responds again", self.marker.receiver());
-                }
-            }
+            Ok(_) | Err(QueryError::Unusable(_)) => self.record_response(recursor),
             Err(QueryError::NoResponse) => self.record_failure(recursor),
         }
         outcome
+    }
+
+    fn record_response(&self, recursor: &Recursor) {
+        if lock(&self.state).health.record_response(recursor) == Some(HealthChange::Recovered) {
+            tracing::info!(address = %recursor, "the {} responds again", self.marker.receiver());
+        }
     }
 
     fn record_failure(&self, recursor: &Recursor) {

@@ -79,6 +79,10 @@ impl Response {
         }
     }
 
+    pub fn is_negative(&self) -> bool {
+        self.is_negative
+    }
+
     /// Returns whether the response only names other servers to ask, which stub resolvers take for NODATA (RFC 2308 §2.2).
     pub fn is_referral(&self) -> bool {
         let has_authority =

@@ -38,12 +38,12 @@ pub async fn ask(
     connections: &Arc<Connections>,
     recursor: &Recursor,
     question: &Question,
-    marker: &LoopMarker,
+    marker: Option<&LoopMarker>,
     timeout: Duration,
 ) -> Result<Response, QueryError> {
     let ask = |marker| ask_with_marker(connections, recursor, question, marker, timeout);
-    let parsed = match ask(Some(marker)).await {
-        Ok(Ok(ParsedResponse::NotUnderstood)) => ask(None).await,
+    let parsed = match ask(marker).await {
+        Ok(Ok(ParsedResponse::NotUnderstood)) if marker.is_some() => ask(None).await,
         parsed => parsed,
     };
     match parsed {
@@ -63,7 +63,10 @@ async fn ask_with_marker(
     timeout: Duration,
 ) -> Result<io::Result<ParsedResponse>, Elapsed> {
     let to = recursor.addr;
-    if recursor.protocol != Protocol::Plain {
+    if let Protocol::Inherited { needs_tcp: true } = recursor.protocol {
+        return time::timeout(timeout, ask_tcp(to, question, marker)).await;
+    }
+    if let Protocol::Tls(_) | Protocol::Https(..) = recursor.protocol {
         return time::timeout(timeout, ask_encrypted(connections, recursor, question, marker, timeout)).await;
     }
     match time::timeout(timeout, ask_udp(to, question, marker)).await {
