@@ -74,10 +74,7 @@ pub use message::{
 };
 pub use probe::{ProbeRequest, ProbeResponse};
 pub use problem::{Problem, ProblemReport};
-pub use replica::{
-    REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL, ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest,
-    pack_rows, unpack_rows,
-};
+pub use replica::{ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, pack_rows, unpack_rows};
 pub use replica_connection::ReplicaStream;
 pub use rows::Rows;
 pub use servers::Address;

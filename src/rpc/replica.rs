@@ -12,7 +12,6 @@ use tokio_stream::Stream;
 use uuid::Uuid;
 
 use lictor_catalog::{Indexes, ReadScope, ReplicaRow, Secret, Text, msgpack};
-pub use lictor_io::health_timers::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL};
 
 /// Requests the changes of the catalog since an index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

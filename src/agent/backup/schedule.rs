@@ -22,13 +22,13 @@ use lictor_config::backup_settings::{DirectoryMistake, Settings};
 use lictor_io::{
     backoff::Backoff,
     clock,
+    health_timers::REPLICA_LAG_MAX,
     mutex::lock,
     problems::Code,
     supervisor::{GRACE, Job},
     task::spawn_blocking,
 };
 use lictor_raft::ArchiveHead;
-use lictor_rpc::REPLICA_LAG_MAX;
 
 /// What the task needs of its server.
 pub struct Schedule {

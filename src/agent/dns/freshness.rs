@@ -13,9 +13,11 @@ use tokio::{
 
 use lictor_cluster::ReplicaState;
 use lictor_dns::{self as dns, CatalogState, Freshness};
-use lictor_io::{clock::next_round, health_timers::MAX_STALE_MIN};
+use lictor_io::{
+    clock::next_round,
+    health_timers::{MAX_STALE_MIN, REPLICA_LAG_MAX},
+};
 use lictor_raft::{Leadership, Raft};
-use lictor_rpc::REPLICA_LAG_MAX;
 
 /// Interval at which a server that catches up with its leader checks whether it is done.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);

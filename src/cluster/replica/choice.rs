@@ -4,7 +4,8 @@ use std::{net::SocketAddr, time::Duration};
 
 use tokio::time::Instant;
 
-use lictor_rpc::{Client, REPLICA_LAG_MAX};
+use lictor_io::health_timers::REPLICA_LAG_MAX;
+use lictor_rpc::Client;
 
 /// The search for a server with a current catalog. It ends when one is found.
 #[derive(Default)]
@@ -65,7 +66,8 @@ impl Search {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lictor_rpc::{Address, REPLICA_REPORT_INTERVAL};
+    use lictor_io::health_timers::REPLICA_REPORT_INTERVAL;
+    use lictor_rpc::Address;
 
     /// Returns a table with servers in the order of their ports.
     fn table(count: u16) -> Client {

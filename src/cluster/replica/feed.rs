@@ -33,14 +33,12 @@ use lictor_catalog::{
     COMMAND_VERSION, Catalog, Digester, Indexes, RELEASED_VERSION, ReadScope, RowKey, Text, Topic,
 };
 use lictor_io::{
+    health_timers::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL as REPORT_INTERVAL},
     mutex::lock,
     task::spawn_blocking,
     telemetry::{Counter, Metric},
 };
-use lictor_rpc::{
-    Failure, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL as REPORT_INTERVAL, ReplicaEnd, ReplicaPart,
-    ReplicaParts, ReplicaRequest, pack_rows,
-};
+use lictor_rpc::{Failure, ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, pack_rows};
 
 /// Sends changes to followers. Clones share their state.
 #[derive(Clone)]

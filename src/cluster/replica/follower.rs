@@ -36,14 +36,14 @@ use lictor_catalog::{
     Text, Topic,
 };
 use lictor_io::{
-    mutex::lock, problems::Code, supervisor::Supervisor, task::spawn_blocking, telemetry::Metric,
+    health_timers::REPLICA_LAG_MAX, mutex::lock, problems::Code, supervisor::Supervisor,
+    task::spawn_blocking, telemetry::Metric,
 };
 use lictor_raft::{
     encoded::replica_row_bytes,
     publish::{Published, Publisher, Waiters},
 };
 use lictor_rpc as rpc;
-use lictor_rpc::REPLICA_LAG_MAX;
 
 /// Settings of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]

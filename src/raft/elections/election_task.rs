@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     election::{Action, PreVote, Status, Voters},
-    progress::{LEADER_TRIAL_WAIT, Observation, Obstacle},
+    progress::{Observation, Obstacle},
     resignation::yield_to,
     slow_election::SlowElection,
     trial,
@@ -30,7 +30,7 @@ use crate::{
     peer::VersionedPeer,
     storage::{disk_space::FreeSpace, log::Log},
 };
-use lictor_io::net::has_free_descriptor;
+use lictor_io::{health_timers::LEADER_TRIAL_WAIT, net::has_free_descriptor};
 use lictor_rpc::{Lane, LaneError, Pending};
 
 type ServerMetrics = openraft::metrics::RaftServerMetrics<ServerId, VersionedPeer>;

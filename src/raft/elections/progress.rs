@@ -20,8 +20,10 @@ use std::{mem::take, time::Duration};
 
 use tokio::time::Instant;
 
-pub use lictor_io::health_timers::LEADER_TRIAL_WAIT;
-use lictor_io::{backoff::Backoff, health_timers::STALL_WAIT};
+use lictor_io::{
+    backoff::Backoff,
+    health_timers::{LEADER_TRIAL_WAIT, STALL_WAIT},
+};
 
 /// Time limit for the trial of a server that would replace the leader. It is much shorter than that of the leader, so
 /// that equally slow servers do not replace each other.

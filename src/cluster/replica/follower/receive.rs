@@ -17,10 +17,11 @@ use super::{
 };
 use crate::replica::{choice::Followed, coordinates};
 use lictor_catalog::{Catalog, Digester, ReplicaRow, ReplicaUpdate, Secret, Topic};
-use lictor_io::task::spawn_blocking;
-use lictor_rpc::{
-    CallError, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL, ReplicaEnd, ReplicaStream, unpack_rows,
+use lictor_io::{
+    health_timers::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL},
+    task::spawn_blocking,
 };
+use lictor_rpc::{CallError, ReplicaEnd, ReplicaStream, unpack_rows};
 
 const DIFFERS: &str = "the replica differs from the catalog of the servers, for example because their data directory was replaced";
 /// Larger batches are processed outside the runtime's worker threads. This is their size after compression.

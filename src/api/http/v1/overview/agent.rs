@@ -12,7 +12,7 @@ use crate::http::{
 };
 use lictor_catalog::acl::Resource;
 use lictor_cluster::Replica;
-use lictor_rpc::REPLICA_LAG_MAX;
+use lictor_io::health_timers::REPLICA_LAG_MAX;
 
 pub const ROUTES: &[Route] =
     &[Route::get("/v1/agent/overview", Objects, |call| Box::pin(overview(call))).rejects(Enterprise::None)];
