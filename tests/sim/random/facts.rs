@@ -33,6 +33,8 @@ pub struct HostFacts {
     pub is_frozen: bool,
     /// Whether its instance of `web` accepts connections.
     pub serves: bool,
+    /// Whether that instance has begun to accept them a moment ago, before `serves` says so.
+    pub is_starting: bool,
     /// Whether packet loss or delay on its network is high enough for gossip to report it as failed.
     pub has_poor_network: bool,
     /// Whether it lacks descriptors or loses large packets, so that only some of its requests work.
@@ -126,6 +128,7 @@ impl Place {
             responds: agent.is_some() && !is_frozen,
             is_frozen,
             serves: services::has_started(self.api),
+            is_starting: services::is_starting(self.api),
             has_poor_network: qualities.any(|quality| {
                 quality.loss_percent > LOSS_PERCENT_MAX || quality.delay_millis_max > DELAY_MILLIS_MAX
             }),

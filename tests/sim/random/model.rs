@@ -301,8 +301,9 @@ impl Model {
                 (has_agent && instance.may_lack_write, Exception::WrittenFailure),
             ]))
         };
-        follow(&mut instance.dead_since, now, is_judged && !is_healthy);
-        follow(&mut instance.knowable_since, now, is_judged && !is_healthy && obstacle.is_none());
+        let is_dead = !(is_healthy || has_agent && facts.hosts[host].is_starting);
+        follow(&mut instance.dead_since, now, is_judged && is_dead);
+        follow(&mut instance.knowable_since, now, is_judged && is_dead && obstacle.is_none());
         instance.dead_excuse = blindness.or(obstacle).or(instance.dead_excuse).filter(|_| !is_healthy);
 
         let is_hidden =
@@ -312,7 +313,7 @@ impl Model {
         let has_seen_death = instance.dead_since.is_some_and(|death| self.starts[at] < death)
             && !(has_agent && instance.was_hidden);
         instance.is_gone &= instance.dead_since.is_some() && (has_seen_death || obstacle.is_none());
-        instance.return_excuse.take_if(|_| is_healthy);
+        instance.return_excuse.take_if(|_| !is_dead);
     }
 
     /// Returns whether gossip can show an agent that a host is dead. It learns that only from members that ran before.
@@ -420,6 +421,7 @@ impl Model {
             answer.filter(|answer| matches!(answer.code, ResponseCode::NoError | ResponseCode::NXDomain));
         let is_wrong = usable.is_none_or(|answer| is_wrong(facts, at, datacenter, answer));
         let is_passed_on = is_wrong
+            && !self.suspensions.contains(&Suspension::LacksRights(at))
             && usable.is_some_and(|answer| !answer.is_stale)
             && facts.hosts[at].datacenter != datacenter
             && facts.reach_of(at, datacenter) != Reach::None;

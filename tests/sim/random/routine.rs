@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::services;
 use crate::{
+    simulator::now,
     support::{run, system::thread},
     world::World,
 };
@@ -13,19 +14,19 @@ const ASK_PAUSE: Duration = Duration::from_millis(100);
 /// Stops an agent for up to 12 s. Its instance must stay in all answers of its datacenter.
 pub fn restart(world: &mut World, at: usize) {
     stop(world, at);
-    watch(world, at, true, fastrand::u32(..120));
+    watch(world, at, true, fastrand::u64(..12_000));
     world.start(at);
-    watch(world, at, true, 100);
+    watch(world, at, true, 10_000);
 }
 
 /// Reboots a host. Its instance must be in no answer from before its program stops until that runs again.
 pub fn reboot(world: &mut World, at: usize) {
     begin_shutdown(world, at);
-    watch(world, at, false, 5);
+    watch(world, at, false, 500);
     end_shutdown(world, at);
-    watch(world, at, false, fastrand::u32(..300));
+    watch(world, at, false, fastrand::u64(..30_000));
     world.start(at);
-    watch(world, at, false, 50);
+    watch(world, at, false, 5000);
     services::set_running(world.api(at), true);
 }
 
@@ -48,10 +49,11 @@ fn stop(world: &mut World, at: usize) {
     world.kill(at);
 }
 
-/// Asks the other agents of the datacenter this many times whether they return the instance of a host.
-fn watch(world: &World, at: usize, is_expected: bool, rounds: u32) {
+/// Asks the other agents of the datacenter for this time whether they return the instance of a host.
+fn watch(world: &World, at: usize, is_expected: bool, millis: u64) {
     let host = &world.hosts[at];
-    for _ in 0..rounds {
+    let end = now() + millis;
+    while now() < end {
         for other in
             world.agents(&host.datacenter).into_iter().filter(|other| *other != at && host.is_invited)
         {

@@ -55,6 +55,15 @@ pub fn has_started(agent: Api) -> bool {
     RUNNING.lock().unwrap().get(&agent.0).is_some_and(|(_, start)| start + START_TIME <= now())
 }
 
+/// Returns whether an instance listens again, but does not count as running yet.
+pub fn is_starting(agent: Api) -> bool {
+    RUNNING
+        .lock()
+        .unwrap()
+        .get(&agent.0)
+        .is_some_and(|(_, start)| (*start..start + START_TIME).contains(&now()))
+}
+
 /// Closes the connections of the checks.
 pub fn accept() {
     for (listener, _) in RUNNING.lock().unwrap().values() {
