@@ -293,6 +293,12 @@ impl Trace {
         finding.has_unreadable = has_unreadable;
     }
 
+    /// Returns whether the response has an instance of the last added name.
+    pub fn has_answered(&self) -> bool {
+        let mut instances = self.findings.last().into_iter().flat_map(|finding| &finding.instances);
+        instances.any(|(_, result)| *result == InstanceResult::Answered)
+    }
+
     /// Records that the last added name has traffic rules. Returns the position of its finding.
     pub fn add_rules(&mut self, catalog: &Catalog, route: &DnsRoute) -> usize {
         if let (Some(finding), Some(reader)) = (self.findings.last_mut(), &self.reader) {

@@ -12,7 +12,12 @@ use crate::{
         Answer, Data, Ede, HostRecords, Item, Owner, Rcode, Record, UnresolvedHost, message::kind,
         record::TARGET_ADDRESSES_MAX,
     },
-    select::{Rules, datacenters::Datacenter, planner::Readable, rules::Splits},
+    select::{
+        Rules,
+        datacenters::Datacenter,
+        planner::{OldReplicas, Planner, Readable},
+        rules::{Source, Splits},
+    },
     zones::{Found, RecordSet, StaticZones},
 };
 use lictor_catalog::Catalog;
@@ -112,14 +117,8 @@ impl AnswerContext<'_> {
         if matches!(&lookup, Lookup::Query(part) if !context.has_query(part)) {
             return Some(without_replica());
         }
-        let (datacenter, most) =
-            ((context.datacenter.name(), other.is_some()), instances_max.min(self.items_max));
-        let rules = Rules::find(context.catalog, datacenter, (&name, depth), &lookup);
-        let mut answer = match (context.draw_by_policy(rules, &lookup, most, random), rules) {
-            (Some(answer), _) => answer,
-            (None, Some(rules)) => context.draw_by_rules(rules, &lookup, most, random),
-            (None, None) => context.draw(&lookup, most, random),
-        };
+        let mut answer =
+            context.draw_planned(&lookup, other.is_some(), instances_max.min(self.items_max), random);
         let limit = self.settings.a_record_limit;
         if lookup.is_of_service() && limit > 0 {
             answer.truncate(limit, |item| matches!(item.record.data, Data::Address(_)));
@@ -149,20 +148,52 @@ impl AnswerContext<'_> {
         drawn.unwrap_or_else(|| self.no_data())
     }
 
-    /// Returns the response of the first target that has a healthy instance. Other datacenters need a replica.
-    fn draw_by_rules(
+    /// Does the same as [`AnswerContext::draw`], with the policy, the rules and the failover of the name. `is_other`: the
+    /// name belongs to another datacenter.
+    fn draw_planned(
         &self,
-        rules: Rules,
+        lookup: &Lookup,
+        is_other: bool,
+        instances_max: usize,
+        random: &mut fastrand::Rng,
+    ) -> Answer {
+        let name = (self.name, self.zones.split(self.name).unwrap_or(0));
+        let rules = Rules::find(self.catalog, (self.datacenter.name(), is_other), name, lookup);
+        let answer = match (self.draw_by_policy(rules, lookup, instances_max, random), rules) {
+            (Some(answer), _) => answer,
+            (None, Some(rules)) => self.draw_from_first(
+                &mut rules.sources(Splits::Drawn(random.u64(..))),
+                lookup,
+                instances_max,
+                random,
+            ),
+            (None, None) => self.draw(lookup, instances_max, random),
+        };
+        if answer.rcode != Some(Rcode::NxDomain) || !matches!(lookup, Lookup::Service { .. }) {
+            return answer;
+        }
+        let planner = Planner::new(self.settings, name, !self.is_in_own_datacenter(), rules);
+        let mut others = planner.failover_of_settings().filter(|source| source.datacenter.is_some());
+        let found = self.draw_from_first(&mut others, lookup, instances_max, random);
+        if found.rcode.is_none() { found } else { answer }
+    }
+
+    /// Returns the response of the first source that has a healthy instance. Other datacenters need a replica.
+    fn draw_from_first<'s>(
+        &'s self,
+        sources: &mut dyn Iterator<Item = Source<'s>>,
         lookup: &Lookup,
         instances_max: usize,
         random: &mut fastrand::Rng,
     ) -> Answer {
-        let mut sources =
-            Readable::new(rules.sources(Splits::Drawn(random.u64(..))), self.others, self.rights, true);
+        let mut sources = Readable::new(sources, self.others, self.rights, OldReplicas::InOrder);
         for (source, elsewhere) in &mut sources {
             let context = AnswerContext { target: source.target, ..*self };
             let mut answer = match elsewhere.map(|other| (other, other.catalog.load_full())) {
                 None => context.draw(lookup, instances_max, random),
+                Some((other, Some(replica))) if source.target.is_none() => {
+                    context.in_datacenter(other, &replica).draw_planned(lookup, true, instances_max, random)
+                }
                 Some((other, Some(replica))) => {
                     context.in_datacenter(other, &replica).draw(lookup, instances_max, random)
                 }

@@ -7,7 +7,7 @@ use super::{
     Rules,
     datacenters::Datacenter,
     elsewhere::has_code,
-    planner::{Planner, Readable},
+    planner::{OldReplicas, Planner, Readable},
     rules::{Source, Splits},
 };
 use crate::{
@@ -47,8 +47,12 @@ impl Responder {
         let view = request.view;
         let only = self.recording.as_mut().and_then(|recording| recording.add_rules(rules));
         let splits = only.map_or_else(|| Splits::Drawn(self.random.u64(..)), Splits::One);
-        let mut sources =
-            Readable::new(rules.sources(splits), view.datacenters, view.rights, view.settings.allow_stale);
+        let mut sources = Readable::new(
+            rules.sources(splits),
+            view.datacenters,
+            view.rights,
+            OldReplicas::of(view.settings),
+        );
         if let Some(progress) = self.answer_from_first(request, &mut sources, None, limits, out) {
             return progress;
         }
@@ -128,7 +132,7 @@ impl Responder {
         let skips_replicas = view.settings.is_client_elsewhere && view.settings.wan_addresses;
         let rights = if skips_replicas { Rights::ForwardedToken } else { view.rights };
         let mut sources =
-            Readable::new(planned.into_iter(), view.datacenters, rights, view.settings.allow_stale);
+            Readable::new(planned.into_iter(), view.datacenters, rights, OldReplicas::of(view.settings));
         let view = &View { prepared_query: query.as_deref(), ..*view };
         let request = &CatalogLookup { view, other: None, ..*request };
         match self.answer_from_first(request, &mut sources, query.clone(), limits, out) {
@@ -173,6 +177,13 @@ impl Responder {
                 Progress::Deferred(WaitsFor::Catalog { datacenter: Some(_), .. }) if elsewhere.is_some() => {
                     sources.leave_to_server(source)
                 }
+                // The response of its servers lets this agent resolve the host names afterwards.
+                Progress::Deferred(WaitsFor::Hosts { .. })
+                    if elsewhere.is_some() && !sources.remote.is_empty() =>
+                {
+                    sources.leave_to_server(source);
+                    break Some(progress);
+                }
                 progress if progress.is_deferred() || has_code(out, Rcode::NoError) => break Some(progress),
                 _ => out.clear(),
             }
@@ -213,7 +224,9 @@ impl Responder {
         if is_client_agent && targets.is_empty() {
             return Progress::Deferred(WaitsFor::Catalog { datacenter: None, zone_at, answers_max });
         }
-        if let (Some(trace), Some(first)) = (&mut self.trace, remote.first()) {
+        if let (Some(trace), Some(first)) = (&mut self.trace, remote.first())
+            && !trace.has_answered()
+        {
             trace.add_name(request.catalog_query.name, request.lookup, &self.zones.own, first.datacenter);
         }
         let recipient = |source: &Source| {

@@ -119,8 +119,7 @@ pub struct Readable<'a, I> {
     sources: I,
     others: &'a Datacenters,
     rights: Rights,
-    /// Whether a replica that is too old for the settings counts as outdated. Otherwise it is not used.
-    allows_stale: bool,
+    old_replicas: OldReplicas,
     outdated: VecDeque<(Source<'a>, &'a Datacenter)>,
     /// The sources that were skipped so far, because a server must answer for them.
     pub remote: Vec<Source<'a>>,
@@ -128,14 +127,31 @@ pub struct Readable<'a, I> {
     pub has_unreachable: bool,
 }
 
+/// What to do with a replica that is too old for `max_stale` or `allow_stale`.
+#[derive(Clone, Copy, PartialEq)]
+pub enum OldReplicas {
+    Unused,
+    /// It answers if its servers do not.
+    Last,
+    /// It keeps its place, because the lookup cannot wait for a server.
+    InOrder,
+}
+
+impl OldReplicas {
+    #[inline]
+    pub fn of(settings: &Settings) -> OldReplicas {
+        if settings.allow_stale { OldReplicas::Last } else { OldReplicas::Unused }
+    }
+}
+
 impl<'a, I> Readable<'a, I> {
     #[inline]
-    pub fn new(sources: I, others: &'a Datacenters, rights: Rights, allows_stale: bool) -> Self {
+    pub fn new(sources: I, others: &'a Datacenters, rights: Rights, old_replicas: OldReplicas) -> Self {
         Readable {
             sources,
             others,
             rights,
-            allows_stale,
+            old_replicas,
             outdated: VecDeque::new(),
             remote: Vec::new(),
             has_unreachable: false,
@@ -159,8 +175,15 @@ impl<'a, I: Iterator<Item = Source<'a>>> Iterator for Readable<'a, I> {
             match self.others.access(name, self.rights) {
                 Access::Current(other) => return Some((source, Some(other))),
                 Access::Outdated(other) => self.outdated.push_back((source, other)),
+                Access::Remote(Some(other)) if self.old_replicas == OldReplicas::InOrder => {
+                    return Some((source, Some(other)));
+                }
                 Access::Remote(replica) => {
-                    self.outdated.extend(replica.filter(|_| self.allows_stale).map(|other| (source, other)));
+                    self.outdated.extend(
+                        replica
+                            .filter(|_| self.old_replicas == OldReplicas::Last)
+                            .map(|other| (source, other)),
+                    );
                     self.leave_to_server(source);
                 }
                 Access::Unreachable => self.has_unreachable = true,

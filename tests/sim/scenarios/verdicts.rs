@@ -27,6 +27,8 @@ scenarios![
     host_without_descriptors_is_named_and_returns_after_all_servers_have_restarted,
     dns_and_http_fail_over_to_the_same_nearest_datacenter,
     failover_and_aliases_prefer_a_living_datacenter,
+    alias_has_the_same_instances_as_its_target,
+    failover_past_a_datacenter_without_a_replica_resolves_host_names,
 ];
 
 const DB_IN_DC2: &str = "db.service.dc2.consul";
@@ -324,4 +326,38 @@ fn failover_and_aliases_prefer_a_living_datacenter() {
     for name in [DB, "alias.service.consul"] {
         watch_name(&[&oak], name, &[&second], 5);
     }
+}
+
+fn alias_has_the_same_instances_as_its_target() {
+    let [oak, _ash, far] = two_datacenters();
+    oak.folder.write("more.hcl", r#"lictor { dns { failover = ["dc2"] } }"#);
+    oak.define(&json!({"name": "alias", "address": DB}));
+    oak.wait_for_name("alias.service.consul", &[&far]);
+
+    let failover =
+        json!({"*": {"Targets": [{"Datacenter": "dc2"}, {"Service": "web", "Datacenter": "dc1"}]}});
+    let resolver = json!({"Kind": "service-resolver", "Name": "db", "Failover": failover, "Meta": {"lictor-dns": "true"}});
+    oak.administer("/v1/config", &resolver);
+    oak.folder.write("more.hcl", "dns_config { allow_stale = false }");
+    oak.run(&["reload"]).success();
+    for name in [DB, "alias.service.consul"] {
+        watch_name(&[&oak], name, &[&far], 5);
+    }
+}
+
+fn failover_past_a_datacenter_without_a_replica_resolves_host_names() {
+    let [oak, mut first, second] = three_datacenters();
+    let mut outside = Site::joined("out", &[]);
+    outside.folder.write("more.hcl", r#"alt_domain = "example""#);
+    outside.restart();
+    second.define(&json!({"name": "cloud", "address": "out.node.example"}));
+    first.agent = None;
+    let config = json!({"recursors": [format!("{}:8600", outside.address)], "lictor": {"dns": {"failover": ["dc2", "dc3"]}}});
+    oak.folder.write("more.json", &config.to_string());
+    oak.run(&["reload"]).success();
+    oak.wait_for_name(DB, &[&second]);
+    sleep(10);
+    watch_name(&[&oak], "cloud.service.consul", &[&outside], 5);
+    let explanation = oak.run(&["explain", DB]).text();
+    assert!(explanation.contains("dc3") && !explanation.contains("dc2"), "{explanation}");
 }
