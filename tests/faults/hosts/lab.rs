@@ -160,6 +160,12 @@ impl Host<'_> {
         shell(&format!("ip link set port{} {}", self.number, if is_up { "up" } else { "down" }));
     }
 
+    /// Sets `ip_nonlocal_bind` in the network namespace of this host, as for a floating address.
+    pub fn allow_binding_any_address(&self) {
+        let enable = "echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind";
+        shell(&format!("nsenter --net=/run/netns/host{} sh -c '{enable}'", self.number));
+    }
+
     /// Runs a line as root.
     pub fn sh(&self, line: &str) -> Finished {
         run(&mut self.command(&["sh", "-ec", line]))

@@ -391,7 +391,7 @@ fn mistakes_are_named_and_repaired() {
         copy.wait_for("! lictor status", "because it runs on a copy");
         hosts[0].wait_for("! lictor status", "the agent at 10.98.0.3 is refused");
         assert_fails(&hosts[0].sh("getent hosts web.service.consul"), &[]);
-        copy.sh("echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind").success();
+        copy.allow_binding_any_address();
         copy.sh("lictor reset -yes; mkdir -p /var/lib/lictor; ln -s /root/target /var/lib/lictor/lock")
             .success();
         assert_fails(&copy.sh("lictor init"), &["lock: found a link"]);
