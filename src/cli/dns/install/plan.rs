@@ -324,11 +324,13 @@ impl Plan<'_> {
         let connection = Connection::parse(&self.files.read(CONNECTION_PATH)?.unwrap_or_default());
         let server =
             connection.map(|connection| connection.first).or(name_servers(&current.text).first().copied());
+        let saved = self.files.read(BACKUP_PATH)?.unwrap_or_default();
         let edited = server.and_then(|server| {
-            edited_original(&current.text, &original.text, &format!("nameserver {}", server.ip()))
+            edited_original(&current.text, &saved, &format!("nameserver {}", server.ip()))
         });
         if let Some(edited) = &edited {
             original.text.clone_from(edited);
+            original.is_latin1 = current.is_latin1;
             self.set(BACKUP_PATH, State::File(original))?;
         }
         Ok(edited)
