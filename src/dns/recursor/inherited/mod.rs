@@ -15,8 +15,8 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::{BoxFuture, maybe_done};
-use tokio::time::{Instant, sleep};
+use futures_util::future::{BoxFuture, join_all, maybe_done};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{codec::Question, response::Response, transport::QueryError};
 use crate::protocol::message::{class, kind};
@@ -47,23 +47,27 @@ struct Memory {
     responded_at: Option<Instant>,
     /// The last question that it has answered. That answer is probably in its cache, so probes ask it again.
     answered: Option<Arc<Question>>,
-    is_probed: bool,
+    fastest_response: Option<Duration>,
+    probed_at: Option<Instant>,
     is_dead: bool,
-    knows_edns: bool,
     /// Until when queries lack EDNS, because only such a query was answered.
     plain_until: Option<Instant>,
 }
 
-/// Time without a response after which a query is repeated without EDNS, and its server is probed.
+/// Time without a response after which a query is repeated, and its server is probed.
 const REPEAT_AFTER: Duration = Duration::from_millis(150);
-/// Time without a sign of life after which the next server is asked.
+/// Time without a sign of life after which the next server is asked. It is also the shortest time between two probes.
 const NEXT_AFTER: Duration = Duration::from_millis(250);
-/// Replaces [`NEXT_AFTER`] for a dead server. So it gets its names back with its first response.
-const NEXT_AFTER_DEAD: Duration = Duration::from_millis(20);
+/// Time without a response after which a query is sent without EDNS.
+const PLAIN_AFTER: Duration = Duration::from_millis(400);
+/// Time limit of a probe. It ends before the query that has caused it, so that the next query knows the result.
+const PROBE_WAIT: Duration = Duration::from_millis(3750);
 /// Time after which EDNS is tried again.
 const PLAIN_TIME: Duration = Duration::from_secs(600);
-/// Longest time for which the denial of a later server is cached.
-const LATER_DENIAL_SECS: u32 = 1;
+/// Time by which a better response may follow a worse one, and still win.
+const TOLERANCE: Duration = Duration::from_millis(20);
+/// Longest time for which a response is cached if an earlier server has not responded.
+const SUBSTITUTE_SECS: u32 = 5;
 
 /// Returns the response of the first server that has one.
 pub fn ask<'a>(servers: &'a [Arc<NameServer>], question: &'a Arc<Question>) -> BoxFuture<'a, Outcome> {
@@ -72,11 +76,15 @@ pub fn ask<'a>(servers: &'a [Arc<NameServer>], question: &'a Arc<Question>) -> B
         let start = Instant::now();
         let mut later = pin!(maybe_done(async { ask(others, question).await }));
         let later_wins = async {
-            sleep(if first.is_dead() { NEXT_AFTER_DEAD } else { NEXT_AFTER }).await;
+            sleep(first.head_start()).await;
             if !first.has_responded_since(start) {
                 later.as_mut().await;
             }
             let response = later.as_mut().output_mut().and_then(|outcome| outcome.as_ref().ok());
+            if response.is_some_and(Response::is_name_error) {
+                // A dead server may be back, and slower than before.
+                sleep_until(start + NEXT_AFTER).await;
+            }
             if !response.is_some_and(|response| !response.is_negative() || first.is_dead()) {
                 pending::<()>().await;
             }
@@ -92,7 +100,10 @@ pub fn ask<'a>(servers: &'a [Arc<NameServer>], question: &'a Arc<Question>) -> B
         later.as_mut().await;
         match later.take_output() {
             Some(Ok(mut response)) => {
-                response.limit_negative_ttl(LATER_DENIAL_SECS);
+                response.limit_negative_ttl(SUBSTITUTE_SECS);
+                if error == QueryError::NoResponse {
+                    response.ttl_secs = response.ttl_secs.min(SUBSTITUTE_SECS);
+                }
                 Ok(response)
             }
             Some(Err(later_error)) if error == QueryError::NoResponse => Err(later_error),
@@ -106,72 +117,88 @@ impl NameServer {
         Arc::new(NameServer { link: Box::new(link), memory: Mutex::default() })
     }
 
-    /// Asks this server, and repeats the query once.
+    /// Asks this server. Without a response, it repeats the query, and then tries it without EDNS.
     async fn ask(self: &Arc<Self>, question: &Arc<Question>) -> Outcome {
         let start = Instant::now();
         if self.is_dead() {
-            self.probe(start);
+            self.probe(start, question);
         }
+        // A client that validates cannot use a response without signatures.
         let has_edns =
             question.dnssec_ok || lock(&self.memory).plain_until.is_none_or(|until| until <= start);
         let repetition = async {
             sleep(REPEAT_AFTER).await;
-            self.probe(start);
-            // A client that validates cannot use a response without signatures.
-            let Ok(response) = self.send(question, question.dnssec_ok).await else { return pending().await };
-            let mut memory = lock(&self.memory);
-            if has_edns && !memory.knows_edns {
-                memory.plain_until = Some(start + PLAIN_TIME);
-            }
-            Ok(response)
+            self.probe(start, question);
+            self.send(question, has_edns).await
+        };
+        let without_edns = async {
+            sleep(PLAIN_AFTER).await;
+            let response = self.send(question, false).await.ok()?;
+            sleep(TOLERANCE).await;
+            lock(&self.memory).plain_until = Some(start + PLAIN_TIME);
+            Some(response)
         };
         let outcome = tokio::select! {
             biased;
             outcome = self.send(question, has_edns) => outcome,
-            outcome = repetition => outcome,
+            Ok(response) = repetition => Ok(response),
+            Some(response) = without_edns, if has_edns && !question.dnssec_ok => Ok(response),
         };
-        self.probe(start);
+        self.probe(start, question);
         outcome
     }
 
-    /// Finds out in the background whether this server lives, unless it has responded since `start`. The timeout of one name
-    /// does not show that.
-    fn probe(self: &Arc<Self>, start: Instant) {
-        if self.has_responded_since(start) || std::mem::replace(&mut lock(&self.memory).is_probed, true) {
+    /// Finds out in the background whether this server lives, unless it has responded since `start`. Any single name may be
+    /// lost, so it gets several.
+    fn probe(self: &Arc<Self>, start: Instant, unanswered: &Arc<Question>) {
+        let mut memory = lock(&self.memory);
+        if memory.responded_at >= Some(start) || memory.probed_at.is_some_and(|at| at.elapsed() < NEXT_AFTER)
+        {
             return;
         }
+        memory.probed_at = Some(Instant::now());
+        let localhost = Question {
+            name: (*b"\x09localhost\0").into(),
+            qtype: kind::A,
+            qclass: class::IN,
+            dnssec_ok: false,
+            cd: false,
+        };
+        let questions =
+            [Some(localhost.into()), memory.answered.clone(), memory.is_dead.then(|| unanswered.clone())];
         let server = self.clone();
         self.link.spawn(Box::pin(async move {
-            let answered = lock(&server.memory).answered.clone();
-            let localhost = || Question {
-                name: (*b"\x09localhost\0").into(),
-                qtype: kind::A,
-                qclass: class::IN,
-                dnssec_ok: false,
-                cd: false,
-            };
-            let _is_recorded = server.send(&answered.unwrap_or_else(|| localhost().into()), false).await;
+            let responses = join_all(questions.iter().flatten().map(|question| server.send(question, false)));
+            let _are_recorded = timeout(PROBE_WAIT, responses).await;
             if !server.has_responded_since(start) {
                 lock(&server.memory).is_dead = true;
                 server.link.report(false);
             }
-            lock(&server.memory).is_probed = false;
         }));
     }
 
     async fn send(&self, question: &Arc<Question>, has_edns: bool) -> Outcome {
+        let start = Instant::now();
         let outcome = self.link.send(question, has_edns).await;
         if !matches!(outcome, Err(QueryError::NoResponse)) {
             self.link.report(true);
             let mut memory = lock(&self.memory);
             memory.responded_at = Some(Instant::now());
+            memory.fastest_response =
+                Some(memory.fastest_response.unwrap_or(Duration::MAX).min(start.elapsed()));
             memory.is_dead = false;
             if outcome.is_ok() {
                 memory.answered = Some(question.clone());
-                memory.knows_edns |= has_edns;
             }
         }
         outcome
+    }
+
+    /// Returns the time that this server has for a sign of life. A dead one gets just enough to show that it is back.
+    fn head_start(&self) -> Duration {
+        let memory = lock(&self.memory);
+        let round_trip = memory.fastest_response.unwrap_or_default();
+        if memory.is_dead { NEXT_AFTER.min(2 * round_trip + TOLERANCE) } else { NEXT_AFTER }
     }
 
     fn has_responded_since(&self, start: Instant) -> bool {

@@ -2,9 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use tokio::time::timeout;
-
 use super::*;
+use crate::protocol::Rcode;
 
 /// A name server that marks its responses with its ID.
 #[derive(Clone, Default)]
@@ -25,12 +24,16 @@ impl Link for Fake {
             "off" => 60_000,
             "no-edns" if has_edns => 60_000,
             "slow" => 3000,
+            "far" => 50,
+            "offline" if name.contains("outer") => 60_000,
+            "slow-edns" if has_edns => 300,
             _ if name.contains("lost") => 60_000,
             _ if name.contains("late") && self.id == COMPANY => 400,
             _ => 10,
         };
         let is_denied = name.contains("inner") && self.id == PUBLIC;
-        let packet = question.packet(self.id, None);
+        let mut packet = question.packet(self.id, None);
+        packet[3] = if is_denied { Rcode::NxDomain as u8 } else { 0 };
         Box::pin(async move {
             timeout(Duration::from_secs(4), sleep(Duration::from_millis(millis)))
                 .await
@@ -57,9 +60,18 @@ const CASES: &[(&str, &str)] = &[
     ("slow name that both know", "well late company 400; well late2 company 400; well inner company 10"),
     ("lost name", "well outer company 10; well lost nobody 8000; well late-inner company 400"),
     ("slow server", "slow outer public 260; slow inner company 3000"),
-    ("no EDNS", "no-edns inner company 160; no-edns inner2 company 10"),
+    ("no EDNS", "no-edns inner company 430; no-edns inner2 company 10"),
+    ("slow response with EDNS", "slow-edns inner company 300; slow-edns inner2 company 300"),
+    (
+        "last answered name is lost",
+        "well outer company 10; offline outer public 4010; offline late-inner company 400",
+    ),
+    (
+        "return of a distant server",
+        "far inner company 50; off outer public 260; off outer public 130; far outer company 50",
+    ),
     ("refusal", "refuses outer public 20"),
-    ("death and return", "off inner public 4000; off inner public 30; well inner company 10"),
+    ("death and return", "off inner public 4000; off inner public 250; far inner company 50"),
     ("death among outer names", "off outer public 260; off outer public 30; well late-inner company 400"),
 ];
 
@@ -88,7 +100,7 @@ async fn later_server_denies_no_name_while_an_earlier_one_lives() {
                 "{title}: {step}"
             );
             assert!(
-                response.is_none_or(|response| !response.is_negative() || response.ttl_secs == 1),
+                response.is_none_or(|response| !response.is_negative() || response.ttl_secs == 5),
                 "{title}: {step}"
             );
 
