@@ -129,23 +129,31 @@ impl NameServer {
         let repetition = async {
             sleep(REPEAT_AFTER).await;
             self.probe(start, question);
-            self.send(question, has_edns).await
+            self.repeat(question, has_edns).await
         };
         let without_edns = async {
             sleep(PLAIN_AFTER).await;
-            let response = self.send(question, false).await.ok()?;
+            let response = self.repeat(question, false).await;
             sleep(TOLERANCE).await;
             lock(&self.memory).plain_until = Some(start + PLAIN_TIME);
-            Some(response)
+            response
         };
         let outcome = tokio::select! {
             biased;
             outcome = self.send(question, has_edns) => outcome,
-            Ok(response) = repetition => Ok(response),
-            Some(response) = without_edns, if has_edns && !question.dnssec_ok => Ok(response),
+            response = repetition => Ok(response),
+            response = without_edns, if has_edns && !question.dnssec_ok => Ok(response),
         };
         self.probe(start, question);
         outcome
+    }
+
+    /// Sends a query again. It returns only with a response, because the first attempt decides about a failure.
+    async fn repeat(&self, question: &Arc<Question>, has_edns: bool) -> Response {
+        match self.send(question, has_edns).await {
+            Ok(response) => response,
+            Err(_) => pending().await,
+        }
     }
 
     /// Finds out in the background whether this server lives, unless it has responded since `start`. Any single name may be
