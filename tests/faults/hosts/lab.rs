@@ -21,6 +21,8 @@ pub struct Lab {
     /// The root file system, and the layers on it.
     layers: PathBuf,
     dhcp: Mutex<Option<Process>>,
+    /// The share of the CPU that each host gets, as a multiple of the usual one.
+    cpu_weight: u8,
 }
 
 /// A host. It is switched off when this is dropped.
@@ -33,22 +35,35 @@ pub struct Host<'a> {
     container: Option<Process>,
 }
 
-/// Boots a host in a cgroup of its own, in each hierarchy that systemd uses.
+/// Boots a host in a cgroup of its own, in each hierarchy that systemd uses, and in that of the CPU.
 const BOOT: &str = r#"
-for tree in $TREES; do mkdir -p "$tree/$GROUP"; echo $$ >"$tree/$GROUP/cgroup.procs"; done
+for tree in $TREES; do
+    mkdir -p "$tree/$GROUP"
+    if test -e "$tree/$GROUP/cpu.shares"; then echo $((1024 * WEIGHT)) >"$tree/$GROUP/cpu.shares"; fi
+    if test -e "$tree/$GROUP/cpu.weight"; then echo $((100 * WEIGHT)) >"$tree/$GROUP/cpu.weight"; fi
+    echo $$ >"$tree/$GROUP/cgroup.procs"
+done
 exec systemd-nspawn -q -b -D "$ROOT" -M "$NAME" --register=no --keep-unit --network-namespace-path="/run/netns/$NETNS" \
     --capability=CAP_NET_ADMIN --resolv-conf=off --timezone=off --link-journal=no --console=passive --bind-ro="$PACKAGES:/packages""#;
 
 impl Lab {
     /// Runs a test in namespaces of its own, unless something is missing for that.
     pub fn run(test: impl FnOnce(&Lab) + Send) {
+        Lab::run_with_weight(1, test);
+    }
+
+    fn run_with_weight(cpu_weight: u8, test: impl FnOnce(&Lab) + Send) {
         let Some(layers) = installed("hosts/installed").filter(|_| has("systemd-nspawn") && has("dnsmasq"))
         else {
             return;
         };
         Network::isolate(|_| {
-            let lab =
-                Lab { folder: Folder::new(), layers: layers.with_file_name(""), dhcp: Mutex::default() };
+            let lab = Lab {
+                folder: Folder::new(),
+                layers: layers.with_file_name(""),
+                dhcp: Mutex::default(),
+                cpu_weight,
+            };
             shell(&format!(
                 "mount -t tmpfs none /run; mkdir /run/netns; mount -t tmpfs none {:?}
                  ip addr add 10.98.0.252/24 dev hub; ip addr add 10.98.0.253/24 dev hub",
@@ -60,8 +75,10 @@ impl Lab {
     }
 
     /// Works like [`Lab::run`], but these hosts get the CPU before other tests. Their clients have real timeouts.
+    ///
+    /// A nice value alone is not enough: with autogroups, it counts only within a session, and each unit has its own.
     pub fn run_first(test: impl FnOnce(&Lab) + Send) {
-        Lab::run(|lab| {
+        Lab::run_with_weight(50, |lab| {
             run(piped("renice").args(["-15", "-p", &nix::unistd::gettid().to_string()]));
             test(lab);
         });
@@ -132,6 +149,7 @@ impl Host<'_> {
         command.args(["--pdeathsig", "KILL", "sh", "-ec", BOOT]).env("TREES", cgroup_trees().join(" "));
         command.env("GROUP", self.cgroup()).env("ROOT", self.root()).env("NAME", self.name);
         command.env("NETNS", format!("host{}", self.number)).env("PACKAGES", packages::folder());
+        command.env("WEIGHT", self.lab.cpu_weight.to_string());
         self.container = Some(Process::start(&mut command));
     }
 
@@ -289,6 +307,6 @@ fn mac(number: u8) -> String {
 }
 
 fn cgroup_trees() -> Vec<&'static str> {
-    let trees = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"];
+    let trees = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd", "/sys/fs/cgroup/cpu"];
     trees.into_iter().filter(|tree| Path::new(tree).join("cgroup.procs").exists()).collect()
 }

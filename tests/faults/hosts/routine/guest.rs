@@ -40,8 +40,10 @@ fn send_requests(service: &str, count: u32) {
     thread::scope(|scope| {
         for _ in 0..count {
             scope.spawn(|| {
-                let millis = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis();
-                let result = request(service).unwrap_or_else(|error| format!("failed {service}: {error}"));
+                let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis();
+                let millis = now();
+                let describe = |error| format!("failed {service} after {} ms: {error}", now() - millis);
+                let result = request(service).unwrap_or_else(describe);
                 io::stdout().write_all(format!("{millis} {}\n", result.trim()).as_bytes()).unwrap();
             });
             thread::sleep(INTERVAL);
