@@ -12,8 +12,6 @@ use lictor_raft::Raft;
 
 /// Longest time for which a starting agent waits for a current catalog. It answers from the stored one after that.
 const CATALOG_WAIT: Duration = Duration::from_secs(2);
-/// Longest wait for the copy of the catalog. It keeps a lower index if the last writes do not concern DNS.
-const COPY_WAIT: Duration = Duration::from_millis(250);
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Cancels `serves` once the agent can answer, or has waited long enough.
@@ -22,18 +20,9 @@ pub async fn open_when_ready(cluster: Arc<Cluster>, published: Published, serves
         while !can_answer(&cluster, &published) {
             sleep(CHECK_INTERVAL).await;
         }
-        let _has_no_new_rows = timeout(COPY_WAIT, wait_for_copy(&cluster, &published)).await;
     };
     let _is_late = timeout(CATALOG_WAIT, is_ready).await;
     serves.cancel();
-}
-
-/// A server with access control answers from a copy of its catalog. That gets the replayed log a moment later.
-async fn wait_for_copy(cluster: &Cluster, published: &Published) {
-    let index = cluster.published().load().as_ref().map(|catalog| catalog.index());
-    while published.catalog.load().as_ref().map(|catalog| catalog.index()) < index {
-        sleep(CHECK_INTERVAL).await;
-    }
 }
 
 fn can_answer(cluster: &Cluster, published: &Published) -> bool {

@@ -1,4 +1,4 @@
-//! Decides whether an instance belongs into an answer, from the catalog and from an agent's own evidence. It does no I/O.
+//! Decides whether an instance belongs in an answer, from the catalog and from an agent's own evidence. It does no I/O.
 
 use std::{cmp::Reverse, sync::Arc};
 

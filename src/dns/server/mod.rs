@@ -348,6 +348,8 @@ impl InheritedSockets {
             if udp.is_empty() {
                 udp.extend((0..threads).filter_map(|_| bind_udp(addr, only_v6, threads > 1, false).ok()));
             }
+            // After an error, the queue has its default size.
+            udp.iter().for_each(|socket| drop(socket.set_recv_buffer_size(KEPT_QUEUE_BYTES)));
             self.udp.extend(udp.into_iter().map(UdpSocket::from));
         }
     }
@@ -389,6 +391,8 @@ async fn advance_history(counters: Arc<Counters>, shutdown: CancellationToken) {
 
 /// Number of attempts to find a port that is free for both TCP and UDP.
 const PORT_ATTEMPTS: u32 = 16;
+/// Size of the queue of a UDP socket that outlasts a restart of the agent. The kernel limits it to `net.core.rmem_max`.
+const KEPT_QUEUE_BYTES: usize = 4 << 20;
 
 #[expect(
     clippy::disallowed_methods,

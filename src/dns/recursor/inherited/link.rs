@@ -26,7 +26,7 @@ struct Sockets {
 
 /// Time limit for the response of an inherited name server. The C library waits 5 s for this agent.
 const RESPONSE_WAIT: Duration = Duration::from_secs(4);
-/// Time after which a query to inherited name servers gives up its place, if half of the places are taken.
+/// Time after which a query to inherited name servers fails, if half as many queries wait as are allowed.
 const CROWDED_WAIT: Duration = Duration::from_millis(500);
 
 impl Shared {
@@ -41,8 +41,8 @@ impl Shared {
         Some(state.inherited.entry(recursor.clone()).or_insert_with(create).clone())
     }
 
-    /// Asks the inherited name servers. A whole host is one client, so the lookups for a dead domain must not take all its
-    /// places.
+    /// Asks the inherited name servers. A whole host is one client, so the lookups for a dead domain must not use up its
+    /// limit.
     pub(in crate::recursor) async fn ask_inherited(
         &self,
         servers: &[Arc<NameServer>],

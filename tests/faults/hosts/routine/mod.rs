@@ -105,6 +105,11 @@ fn sockets_stay_open_only_while_an_agent_will_answer() {
             .success();
         assert_eq!(oak.sh(sockets).success(), before);
 
+        // More queries wait than fit into a socket of the default size.
+        let flood = "exec 3<>/dev/udp/127.0.0.1/53; for query in $(seq 400); do echo >&3; done";
+        oak.sh(&format!("pkill -STOP -x lictor; bash -c '{flood}'; pkill -CONT -x lictor")).success();
+        assert_eq!(oak.sh("ss -Hlunm sport = 53 | grep -o ',d[0-9]*' | sort -u").success(), ",d0\n");
+
         // A new wildcard includes the address of a kept socket.
         oak.sh("echo 'client_addr = \"0.0.0.0\"' >/etc/lictor.d/more.hcl; systemctl restart lictor")
             .success();
