@@ -1,10 +1,10 @@
 //! Decides which address of its host an invited agent uses, unless its configuration has one.
 
-use std::{net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use lictor_io::net::OwnAddress;
+use lictor_io::net::{InterfaceKind, OwnAddress};
 
 /// The address that an agent uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +28,8 @@ pub struct Network {
     pub to_servers: Option<Vec<IpAddr>>,
     /// The source addresses of the default routes.
     pub to_internet: Vec<IpAddr>,
+    /// The kind of each interface, by its name.
+    pub kinds: BTreeMap<String, InterfaceKind>,
 }
 
 /// Time for which an agent waits for an address of its interface. After that, it takes one of another interface.
@@ -37,8 +39,6 @@ const SECOND_ADDRESS_WAIT: Duration = Duration::from_secs(300);
 /// Number of lost addresses that an agent remembers.
 const FORMER_MAX: usize = 4;
 const LOOPBACK: &str = "lo";
-/// The names of the bridges for containers and virtual machines start with one of these. Other hosts do not reach them.
-const BRIDGES: [&str; 8] = ["docker", "br-", "podman", "cni", "virbr", "lxcbr", "lxdbr", "veth"];
 
 impl Choice {
     pub fn new(ip: IpAddr, interface: &str) -> Choice {
@@ -84,19 +84,26 @@ impl Choice {
 }
 
 impl Network {
-    /// Returns the address that reaches the servers. The first server takes the only private one, or else that of the
-    /// default route. `None` if no address fits, or several do.
+    /// Returns the address that reaches the servers. The first server takes that of the default route. If that is
+    /// public, it prefers the private one of a network card. `None` if no address fits, or several do.
     pub fn choose(&self) -> Option<Choice> {
         if let Some(sources) = &self.to_servers {
             return sources.iter().find_map(|source| self.stable(*source));
         }
-        let is_bridge =
-            |address: &&OwnAddress| BRIDGES.iter().any(|start| address.interface.starts_with(start));
-        let is_private = |address: &&OwnAddress| matches!(address.ip, IpAddr::V4(ip) if ip.is_private());
-        let external = self.own.iter().filter(|address| !is_bridge(address));
-        only(external.clone().filter(is_private))
-            .or_else(|| self.to_internet.iter().find_map(|source| self.stable(*source)))
-            .or_else(|| only(external))
+        let is_private = |ip: IpAddr| matches!(ip, IpAddr::V4(ip) if ip.is_private());
+        let routed = self.to_internet.iter().find_map(|source| self.stable(*source));
+        let kind = |address: &OwnAddress| self.kinds.get(&address.interface).copied().unwrap_or_default();
+        let external = self.own.iter().filter(|address| kind(address) != InterfaceKind::LocalBridge);
+        let mut private = external.clone().filter(|address| is_private(address.ip));
+        let on_hardware = only(private.clone().filter(|address| kind(address) == InterfaceKind::Hardware));
+        match routed {
+            Some(choice) if is_private(choice.ip) || private.next().is_none() => Some(choice),
+            // A private address of a tunnel may be the right one, or belong to a network of containers.
+            Some(_) => on_hardware,
+            None => on_hardware
+                .or_else(|| only(external.clone().filter(|address| address.ip.is_ipv4())))
+                .or_else(|| only(external)),
+        }
     }
 
     /// Returns the address of the host that a route uses. IPv6 prefers a temporary one, which is replaced by another one

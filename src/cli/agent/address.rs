@@ -12,7 +12,7 @@ use lictor_admission::decide::address::{Choice, Network};
 use lictor_config::{AddressSource, Config};
 use lictor_io::{
     atomic_file,
-    net::{has_address, own_addresses, source_for},
+    net::{InterfaceKind, has_address, own_addresses, source_for},
     problems::Code,
     supervisor::Supervisor,
 };
@@ -106,8 +106,13 @@ impl AddressWatch {
 /// Reads the addresses of this host, and its routes to these servers.
 pub fn network(servers: &[IpAddr]) -> Network {
     let sources = |targets: &[IpAddr]| targets.iter().copied().filter_map(source_for).collect();
+    let own = own_addresses();
     Network {
-        own: own_addresses(),
+        kinds: own
+            .iter()
+            .map(|address| (address.interface.clone(), InterfaceKind::of(&address.interface)))
+            .collect(),
+        own,
         to_servers: (!servers.is_empty()).then(|| sources(servers)),
         to_internet: sources(&INTERNET),
     }

@@ -14,6 +14,41 @@ pub struct OwnAddress {
     pub ip: IpAddr,
 }
 
+/// Where a network interface leads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum InterfaceKind {
+    /// A network card, or a bond, VLAN or bridge on one.
+    Hardware,
+    /// A bridge without a network card, as for containers and virtual machines.
+    LocalBridge,
+    /// A tunnel, or the interface of a container.
+    #[default]
+    Other,
+}
+
+impl InterfaceKind {
+    /// Asks the kernel about an interface. It allows no loops among the layers of interfaces.
+    pub fn of(interface: &str) -> InterfaceKind {
+        if_simulated!(|_world| InterfaceKind::Hardware);
+        let directory = format!("/sys/class/net/{interface}");
+        let properties = host::system_file(&format!("{directory}/uevent"));
+        let device_type = properties.lines().find_map(|line| line.strip_prefix("DEVTYPE="));
+        let is_layer = matches!(device_type, None | Some("bond" | "bridge" | "vlan"));
+        let is_hardware = |entry: &str| match entry.strip_prefix("lower_") {
+            Some(lower) => is_layer && InterfaceKind::of(lower) == InterfaceKind::Hardware,
+            None => entry == "device",
+        };
+        let mut entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+        match device_type {
+            _ if entries.any(|entry| is_hardware(&entry.file_name().to_string_lossy())) => {
+                InterfaceKind::Hardware
+            }
+            Some("bridge") => InterfaceKind::LocalBridge,
+            _ => InterfaceKind::Other,
+        }
+    }
+}
+
 /// The flags of an IPv6 address that is temporary, is a duplicate, or is still being checked for that.
 const IPV6_UNUSABLE: u32 = 0x01 | 0x08 | 0x40;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::decide::address::{Choice, Network};
-use lictor_io::net::OwnAddress;
+use lictor_io::net::{InterfaceKind, OwnAddress};
 
 /// Reads a list such as `eth0=10.0.0.1 eth1=10.1.0.1`.
 fn own(list: &str) -> Vec<OwnAddress> {
@@ -18,7 +18,17 @@ fn shown(choice: Option<Choice>) -> String {
 #[test]
 fn first_address_is_the_one_that_reaches_the_others() {
     let sources = |list: &str| list.split_whitespace().map(|ip| ip.parse().unwrap()).collect();
+    let kinds = [
+        ("eth0", InterfaceKind::Hardware),
+        ("eth1", InterfaceKind::Hardware),
+        ("docker0", InterfaceKind::LocalBridge),
+    ];
     for (addresses, to_servers, to_internet, expected) in [
+        ("eth0=8.8.4.4 flannel.1=10.244.0.0", None, "8.8.4.4", ""),
+        ("eth0=8.8.4.4 flannel.1=10.244.0.0", None, "", ""),
+        ("eth0=8.8.4.4 eth1=10.0.0.1 flannel.1=10.244.0.0", None, "8.8.4.4", "eth1=10.0.0.1"),
+        ("eth0=10.0.0.1 flannel.1=10.244.0.0", None, "", "eth0=10.0.0.1"),
+        ("host0=10.0.0.1 host0=fd00::1", None, "", "host0=10.0.0.1"),
         ("docker0=172.17.0.1 eth0=10.0.0.1", None, "", "eth0=10.0.0.1"),
         ("docker0=172.17.0.1 eth0=8.8.4.4", None, "8.8.4.4", "eth0=8.8.4.4"),
         ("docker0=172.17.0.1", None, "", ""),
@@ -35,6 +45,7 @@ fn first_address_is_the_one_that_reaches_the_others() {
             own: own(addresses),
             to_servers: to_servers.map(sources),
             to_internet: sources(to_internet),
+            kinds: kinds.map(|(name, kind)| (name.into(), kind)).into(),
         };
         assert_eq!(shown(network.choose()), expected, "{addresses}");
     }
