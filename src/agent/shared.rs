@@ -143,9 +143,9 @@ impl LiveSettings {
     }
 }
 
-/// Adds the networks of this host's interfaces to the settings of recursion.
+/// Adds the networks of this host's interfaces to the settings.
 fn with_interfaces(mut settings: dns::Settings) -> dns::Settings {
-    settings.recursion.set_interfaces(&interfaces::networks());
+    interfaces::add_to(&mut settings);
     settings
 }
 

@@ -12,7 +12,7 @@ use super::{
     dns::{datacenters, failed_hosts, forward, freshness, rights, start, transfers, zones},
     gossip::{blocked_packets, health_reports, membership, shortage, wan},
     history,
-    host::{certificates, interfaces, presence, standing},
+    host::{certificates, interfaces, presence, resolver, standing},
     http::metrics,
     rpc::{audit::AuditedHandler, handler::RpcHandler},
     shared::Shared,
@@ -311,13 +311,18 @@ impl Shared {
             stop,
             start::open_when_ready(self.cluster.clone(), published.clone(), self.serves.clone()),
         );
+        let supervisor = self.cluster.supervisor();
+        let host = self.settings.host_recursors.clone();
+        spawn_until(tasks, stop, resolver::watch_programs(host, published.clone(), supervisor.clone()));
         let (https_queries, served) = server.start(published, stop.clone());
+        let https_queries = Arc::new(https_queries);
+        spawn_until(tasks, stop, resolver::watch_recursors(https_queries.clone(), supervisor.clone()));
         self.spawn_listener(tasks, stop, async move {
             if let Err(error) = served.await {
                 tracing::error!(%error, "the DNS server failed");
             }
         });
-        (handler, Arc::new(https_queries))
+        (handler, https_queries)
     }
 
     /// Starts to answer HTTP requests and gRPC calls, and on a server also requests of other agents.

@@ -557,6 +557,8 @@ fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
         ] {
             *setting = block.count(key, u32::MAX).unwrap_or(*setting);
         }
+        dns.host.port = block.count("host_port", u16::MAX).filter(|port| *port > 0);
+        dns.host.spread = block.bool("spread");
         dns.failover = read_failover(&mut block);
         dns.prefer = super::dns::locality::read_prefer(&mut block, &dns.locality);
         // `load` checks that the fallback is not this agent itself.

@@ -357,6 +357,7 @@ impl ForwardHandler {
                 | WaitsFor::Catalog { .. }
                 | WaitsFor::Signature { .. }
                 | WaitsFor::ReverseName
+                | WaitsFor::FormerName { .. }
                 | WaitsFor::Tsig
                 | WaitsFor::Fallback { .. } => ForwardedResponse::default(),
             },

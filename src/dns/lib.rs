@@ -20,6 +20,7 @@ mod authority;
 mod explain;
 mod fast;
 mod forward;
+mod host;
 mod outage;
 mod protocol;
 mod recursor;
@@ -28,6 +29,7 @@ mod select;
 mod server;
 mod settings;
 mod sign;
+mod spread;
 mod stats;
 mod transfer;
 mod zones;
@@ -39,6 +41,7 @@ pub use explain::{
     Explanation, ExtendedError, Response, ResponseRecord, Viewpoint, explain,
 };
 pub use forward::{AnswerError, ForwardError, ForwardHandler, ForwardedQuery, ForwardedResponse, Forwarder};
+pub use host::{HostSettings, LINK_ADDRESS};
 pub use outage::{CatalogState, Freshness};
 pub use recursor::{CacheStatus, RecursorStatus};
 pub use respond::address::is_host_name;
@@ -66,6 +69,7 @@ pub use settings::{
     is_private,
 };
 pub use sign::keys::{KeyError, PrivateKey, PublicKey, ZoneKeys};
+pub use spread::has_preferences;
 pub use stats::history::{
     Disclosure, INTERVAL_SECS as HISTORY_INTERVAL_SECS, Interval as HistoryInterval, NameCount,
 };

@@ -12,7 +12,9 @@ use hyper::Uri;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 
-use super::{authority::Authority, sign::keys::ZoneKeys, transfer::settings::TransferSettings};
+use super::{
+    authority::Authority, host::HostSettings, sign::keys::ZoneKeys, transfer::settings::TransferSettings,
+};
 use crate::{protocol::wire::name_of, respond::AddressKind, select::area::Prefer};
 use lictor_catalog::{Locality, Network};
 use lictor_io::net::ClientLimits;
@@ -112,6 +114,8 @@ pub struct Settings {
     /// The keys of the zone. `None` if responses are not signed. Each agent signs what it sends to its clients.
     #[serde(skip)]
     pub dnssec: Option<Arc<ZoneKeys>>,
+    #[serde(skip)]
+    pub host: HostSettings,
 }
 
 /// TTLs of responses for services. The longest matching prefix counts if there is no entry for the exact
@@ -192,6 +196,7 @@ impl Default for Settings {
             joins_families: false,
             part: None,
             dnssec: None,
+            host: HostSettings::default(),
             allow_stale: true,
             max_stale: Duration::from_secs(87_600 * 3600),
         }
@@ -282,6 +287,8 @@ pub enum Protocol {
     Plain,
     /// The same for a name server from `resolv.conf`, which is asked as the C library would. It may need TCP for all queries.
     Inherited { needs_tcp: bool },
+    /// The same for the resolver of this host that forwards to the agent. It gets only the host names in the agent's records.
+    HostStub,
     /// DNS over TLS. The recursor must have a certificate for this name.
     Tls(ServerName<'static>),
     /// DNS over HTTPS at this URL. The recursor must have a certificate for this name.
@@ -305,7 +312,7 @@ impl fmt::Display for Recursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let addr = self.addr;
         match &self.protocol {
-            Protocol::Plain | Protocol::Inherited { .. } => write!(f, "{addr}"),
+            Protocol::Plain | Protocol::HostStub | Protocol::Inherited { .. } => write!(f, "{addr}"),
             Protocol::Tls(ServerName::IpAddress(_)) => write!(f, "tls://{addr}"),
             Protocol::Tls(name) => write!(f, "tls://{addr}#{}", name.to_str()),
             Protocol::Https(ServerName::IpAddress(_), uri) => write!(f, "https://{addr}{}", uri.path()),
@@ -349,7 +356,12 @@ impl Recursion {
         !self.recursors.is_empty() || !self.forward.is_empty()
     }
 
-    /// Returns the recursors for a name in wire form. Empty if the name is refused.
+    /// Returns whether clients may ask for an outside name in wire form.
+    pub(crate) fn resolves(&self, name: &[u8]) -> bool {
+        self.recursors_for(name).first().is_some_and(|first| first.protocol != Protocol::HostStub)
+    }
+
+    /// Returns the recursors for a name in wire form.
     pub(crate) fn recursors_for(&self, name: &[u8]) -> &[Recursor] {
         self.forward.find(name).map_or(&self.recursors, |(_, recursors)| recursors)
     }

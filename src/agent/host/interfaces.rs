@@ -22,6 +22,13 @@ pub fn networks() -> Vec<Network> {
     networks.collect()
 }
 
+/// Writes the networks and the addresses of this host into the settings.
+pub(crate) fn add_to(settings: &mut Settings) {
+    settings.recursion.set_interfaces(&networks());
+    let own = host::interfaces().into_iter().filter_map(|interface| network_of(&interface));
+    settings.host.addresses = own.map(|network| (network.addr(), network.prefix_len())).collect();
+}
+
 /// Returns a public address at which a listener can be reached. `bind` is its configured address.
 pub fn public_address(bind: IpAddr) -> Option<IpAddr> {
     if !bind.is_unspecified() {
@@ -41,17 +48,16 @@ fn is_public(ip: IpAddr) -> bool {
 pub async fn watch(settings: Arc<ArcSwap<Settings>>) {
     loop {
         next_round(READ_INTERVAL).await;
-        if !settings.load().recursion.is_on() {
+        let current = settings.load_full();
+        if !current.recursion.is_on() && current.host.asked_port.or(current.host.port).is_none() {
             continue;
         }
-        let networks = networks();
         let with_networks = |settings: &Settings| {
             let mut settings = settings.clone();
-            settings.recursion.set_interfaces(&networks);
+            add_to(&mut settings);
             settings
         };
-        let current = settings.load();
-        if with_networks(&current) != **current {
+        if with_networks(&current) != *current {
             settings.rcu(|settings| with_networks(settings));
         }
     }

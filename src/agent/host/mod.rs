@@ -5,4 +5,5 @@ pub(crate) mod interfaces;
 pub(crate) mod listeners;
 pub(crate) mod presence;
 pub mod resolv_conf;
+pub mod resolver;
 pub(crate) mod standing;

@@ -12,7 +12,7 @@ use std::{
 use arc_swap::ArcSwap;
 
 use lictor_config::is_this_agent;
-use lictor_dns::{Recursor, RecursorProtocol, Settings};
+use lictor_dns::{LINK_ADDRESS, Recursion, Recursor, RecursorProtocol, Settings};
 use lictor_io::{
     clock::next_round, mutex::lock, net::name_servers, plain_text, problems::Code, supervisor::Supervisor,
     task::spawn_blocking,
@@ -27,7 +27,17 @@ pub(crate) struct HostRecursors {
 
 struct State {
     has_configured: bool,
-    of_file: Vec<Recursor>,
+    of_file: Found,
+}
+
+/// What the files of the host say.
+#[derive(Default, PartialEq)]
+struct Found {
+    recursors: Vec<Recursor>,
+    /// The port of this agent to which the queries of programs go.
+    asked_port: Option<u16>,
+    /// Whether `lictor dns install` has arranged that.
+    is_connected: bool,
 }
 
 /// How `lictor dns install` has connected the programs of this host to an agent.
@@ -51,7 +61,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of name servers of `/etc/resolv.conf` that become recursors. Further ones are ignored.
 const RECURSORS_MAX: usize = 8;
 const READ_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval for an agent without port 53, whose recursors never come from the file.
+/// The interval for an agent that has no port for the resolver of its host.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Connection {
@@ -94,7 +104,7 @@ impl HostRecursors {
     /// Reads the file, and adds its recursors to the published settings.
     pub fn new(listeners: Vec<SocketAddr>, settings: Arc<ArcSwap<Settings>>) -> HostRecursors {
         let has_configured = !settings.load().recursion.recursors.is_empty();
-        let state = Mutex::new(State { has_configured, of_file: Vec::new() });
+        let state = Mutex::new(State { has_configured, of_file: Found::default() });
         let recursors = HostRecursors { listeners, settings, state };
         let _reported_by_watch = recursors.read();
         recursors
@@ -104,10 +114,13 @@ impl HostRecursors {
     pub fn publish(&self, mut settings: Settings) {
         let mut state = lock(&self.state);
         state.has_configured = !settings.recursion.recursors.is_empty();
-        if !state.has_configured {
-            settings.recursion.recursors.clone_from(&state.of_file);
-        }
+        state.add_to(&mut settings);
         self.settings.store(Arc::new(settings));
+    }
+
+    /// Returns whether the file leads to this agent, as `lictor dns install` has arranged.
+    pub fn is_connected(&self) -> bool {
+        lock(&self.state).of_file.is_connected
     }
 
     /// Follows the changes of the file, and never returns.
@@ -115,7 +128,8 @@ impl HostRecursors {
         let reads = supervisor.job(Code::ResolvConfUnreadable);
         let connected = supervisor.job(Code::ResolverDisconnected);
         loop {
-            next_round(if self.port_53().is_some() { READ_INTERVAL } else { CHECK_INTERVAL }).await;
+            let has_port = self.port_53().is_some() || self.settings.load().host.port.is_some();
+            next_round(if has_port { READ_INTERVAL } else { CHECK_INTERVAL }).await;
             let recursors = self.clone();
             // The task fails only if the agent stops.
             let fault = spawn_blocking(move || recursors.read()).await.unwrap_or(Ok(None));
@@ -138,9 +152,32 @@ impl HostRecursors {
             Err(_) if lock(&self.state).has_configured || self.port_53().is_none() => return Ok(None),
             files => files?,
         };
-        let is_connected = connection.is_some() || text.contains(MARKER);
-        self.use_recursors(if is_connected { recursors(&text, &self.listeners) } else { Vec::new() });
-        Ok(connection.and_then(|connection| connection.check(&text).err()))
+        let fault = connection.and_then(|connection| connection.check(&text).err());
+        let is_own = |addr: &SocketAddr| self.listeners.iter().any(|listener| is_this_agent(listener, addr));
+        let recursors = match connection {
+            // Containers cannot reach the stub, so the agent passes their queries on.
+            Some(Connection { first, .. }) if !is_own(&first) => {
+                match self.listeners.contains(&(LINK_ADDRESS, 53).into()) {
+                    true => vec![Recursor {
+                        addr: first,
+                        protocol: RecursorProtocol::Inherited { needs_tcp: false },
+                    }],
+                    false => vec![Recursor { addr: first, protocol: RecursorProtocol::HostStub }],
+                }
+            }
+            None if !text.contains(MARKER) => Vec::new(),
+            _ => recursors(&text, &self.listeners),
+        };
+        let connection = connection.filter(|_| fault.is_none());
+        let asked = connection
+            .map(|connection| connection.agent)
+            .or(name_servers(&text).first().copied().filter(is_own));
+        self.follow(Found {
+            recursors,
+            asked_port: asked.map(|addr| addr.port()),
+            is_connected: connection.is_some(),
+        });
+        Ok(fault)
     }
 
     /// Returns the text of the file, and the connection of the host if it is one to this agent.
@@ -157,17 +194,41 @@ impl HostRecursors {
         Ok((if is_needed { read_text(PATH)? } else { String::new() }, connection))
     }
 
-    fn use_recursors(&self, found: Vec<Recursor>) {
+    fn follow(&self, found: Found) {
         let mut state = lock(&self.state);
-        if state.of_file != found && !state.has_configured {
-            tracing::info!(recursors = ?Vec::from_iter(found.iter().map(|it| it.addr)), "the recursors follow {PATH}");
-            self.settings.rcu(|settings| {
-                let mut settings = Settings::clone(settings);
-                settings.recursion.recursors.clone_from(&found);
-                settings
-            });
+        if state.of_file == found {
+            return;
+        }
+        if state.of_file.recursors != found.recursors && !state.has_configured {
+            tracing::info!(recursors = ?found.recursors, "the recursors follow {PATH}");
         }
         state.of_file = found;
+        self.settings.rcu(|settings| {
+            let mut settings = Settings::clone(settings);
+            state.add_to(&mut settings);
+            settings
+        });
+    }
+}
+
+impl State {
+    fn add_to(&self, settings: &mut Settings) {
+        settings.host.asked_port = self.of_file.asked_port;
+        if self.has_configured {
+            return;
+        }
+        let recursion = &mut settings.recursion;
+        recursion.recursors.clone_from(&self.of_file.recursors);
+        let is_inherited =
+            |recursor: &Recursor| matches!(recursor.protocol, RecursorProtocol::Inherited { .. });
+        settings.host.has_inherited_recursors = recursion.recursors.iter().any(is_inherited);
+        // An operator who has chosen how recursors are asked gets that for these, too.
+        let usual = Recursion::default();
+        if settings.host.has_inherited_recursors
+            && (recursion.strategy, recursion.timeout) != (usual.strategy, usual.timeout)
+        {
+            recursion.recursors.iter_mut().for_each(|recursor| recursor.protocol = RecursorProtocol::Plain);
+        }
     }
 }
 
@@ -220,6 +281,25 @@ mod tests {
         ] {
             let found = connection.check(text).err().unwrap_or_default();
             assert!(found.contains(fault) && found.is_empty() == fault.is_empty(), "{text}: {found}");
+        }
+    }
+
+    #[test]
+    fn strategy_and_timeout_also_apply_to_the_name_servers_of_the_file() {
+        let recursors =
+            recursors("nameserver 127.0.0.1\nnameserver 10.0.0.2", &["127.0.0.1:53".parse().unwrap()]);
+        let state = State { has_configured: false, of_file: Found { recursors, ..Found::default() } };
+        for (recursion, expected) in [
+            (Recursion::default(), RecursorProtocol::Inherited { needs_tcp: false }),
+            (Recursion { timeout: Duration::from_secs(1), ..Recursion::default() }, RecursorProtocol::Plain),
+            (
+                Recursion { strategy: lictor_dns::Strategy::Random, ..Recursion::default() },
+                RecursorProtocol::Plain,
+            ),
+        ] {
+            let mut settings = Settings { recursion, ..Settings::default() };
+            state.add_to(&mut settings);
+            assert_eq!(settings.recursion.recursors[0].protocol, expected);
         }
     }
 

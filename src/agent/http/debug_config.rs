@@ -65,6 +65,7 @@ impl Shared {
             "ConnectEnabled": self.cluster.is_mesh_enabled(),
             "DNSAddrs": urls(&["tcp", "udp"], &self.addresses.dns),
             "DNSDomain": *self.settings.dns.load().domain,
+            "DNSHostPort": self.settings.dns.load().host.port,
             "DNSPort": port(&self.addresses.dns),
             "DNSServiceTTL": service_ttls,
             "Datacenter": *identity.datacenter,

@@ -1,7 +1,7 @@
-//! The keys in the `Meta` of a `service-defaults` that add instances to the DNS responses for its service.
+//! The keys in the `Meta` of a `service-defaults` that change the DNS responses for its service.
 
 use super::{ConfigEntry, EntryKind};
-use crate::{Text, fold_key, index::group::Slot};
+use crate::{Catalog, Text, fold_key, index::group::Slot};
 
 /// Which instances the names of a service have, besides the healthy ones in the datacenter of the agent.
 #[derive(Default)]
@@ -19,10 +19,32 @@ pub struct DnsPolicy {
 const PERCENT_KEY: &str = "lictor-min-healthy";
 const BELOW_KEY: &str = "lictor-below-min";
 const DATACENTERS_KEY: &str = "lictor-datacenters";
+const SPREAD_KEY: &str = "lictor-spread";
 /// Maximum number of datacenters in `lictor-datacenters`. An entry with more is rejected.
 const DATACENTERS_MAX: usize = 16;
 
+impl Catalog {
+    /// Returns the value of `lictor-spread` for a service.
+    pub fn dns_spread(&self, service: &str) -> Option<bool> {
+        self.config_entry(EntryKind::ServiceDefaults, service)?.dns_spread().ok()?
+    }
+}
+
 impl ConfigEntry {
+    /// Reads whether the programs of a host are spread over the instances of this service.
+    pub(super) fn dns_spread(&self) -> Result<Option<bool>, String> {
+        let Some(value) = self.meta.get(SPREAD_KEY) else { return Ok(None) };
+        match (self.kind(), value.parse()) {
+            (EntryKind::ServiceDefaults, Ok(is_on)) => Ok(Some(is_on)),
+            (EntryKind::ServiceDefaults, Err(_)) => {
+                Err(format!("Meta[{SPREAD_KEY:?}] is {value:?}; expected \"true\" or \"false\""))
+            }
+            (kind, _) => {
+                Err(format!("Meta[{SPREAD_KEY:?}] has no effect in a {kind}; set it in the service-defaults"))
+            }
+        }
+    }
+
     /// Reads the policy in the `Meta` of this entry. `None` if it has none.
     ///
     /// # Errors

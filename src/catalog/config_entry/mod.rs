@@ -243,6 +243,7 @@ impl ConfigEntry {
             return Err("Meta may have at most 64 keys of 128 bytes, with values of 512 bytes".into());
         }
         self.dns_policy()?;
+        self.dns_spread()?;
         let may_opt_in =
             matches!(self.kind(), EntryKind::ServiceDefaults | EntryKind::Resolver | EntryKind::Splitter);
         match self.meta.get(DNS_RULES_KEY).map(|value| &**value) {

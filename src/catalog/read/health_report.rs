@@ -186,7 +186,7 @@ impl Check {
         self.id.starts_with(WRITTEN_FAILURE) || self.id.starts_with(WRITTEN_ABSENCE)
     }
 
-    /// Returns whether this check stands for a report that does not rule out maintenance or a removal.
+    /// Returns whether this check represents a report that does not rule out maintenance or a removal.
     pub(super) fn may_report_withdrawal(&self) -> bool {
         *self.id == *REPORTED_CHECK && *self.notes != *ONLY_FAILS || self.id.starts_with(WRITTEN_ABSENCE)
     }

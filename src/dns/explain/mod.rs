@@ -330,6 +330,7 @@ fn source(outcome: &Outcome, query_kind: QueryKind, forwarding: Forwarding, find
             WaitsFor::Fallback { .. } => {
                 "the servers in lictor.dns.fallback, because the catalog lacks this name".into()
             }
+            WaitsFor::FormerName { .. } => "the name servers in /etc/resolv.conf, or else the addresses in the catalog".into(),
             WaitsFor::ReverseName => server(None),
             WaitsFor::Tsig => "the last version of the transferred zone".into(),
         },

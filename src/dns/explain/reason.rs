@@ -55,7 +55,7 @@ impl ReasonContext<'_> {
                 _ => format!("instances have no records of the type {kind}; query A, AAAA or SRV instead"),
             },
             InstanceResult::HostNotUsed => {
-                format!("its address is the host name {address}, and other instances have IP addresses")
+                format!("its address is the host name {address}, which has added no record to this response")
             }
             InstanceResult::HostNotResolved => {
                 format!("its address is the host name {address}, for which no {kind} records were found")

@@ -109,7 +109,7 @@ pub enum InstanceResult {
     NotChosen,
     /// The instance has no record of the queried type.
     NoRecord,
-    /// The address is a host name. Those are used only if no instance has an IP address.
+    /// The address is a host name, and the response has only the IP addresses of other instances.
     HostNotUsed,
     /// The address is a host name without records of the queried type.
     HostNotResolved,
@@ -277,7 +277,13 @@ impl Trace {
         found.extend(outside.map(|(instance, _)| (instance, InstanceResult::OutsideSubsets)));
         let is_ip_used =
             found.iter().any(|(_, it)| matches!(it, InstanceResult::Answered | InstanceResult::NotChosen));
-        if !is_ip_used {
+        let of_instances =
+            found.iter().map(|(it, _)| address::of_instance(it, context.query_labels(), context.addresses));
+        let ips = of_instances.flat_map(|found| [found.v4.map(IpAddr::V4), found.v6.map(IpAddr::V6)]);
+        let ips: AHashSet<IpAddr> = ips.flatten().collect();
+        let is_of_host_name =
+            |data: &AnswerData| matches!(data, AnswerData::Address(ip) if !ips.contains(ip));
+        if !is_ip_used || self.answers.iter().any(is_of_host_name) {
             let result =
                 if self.has_data { InstanceResult::Answered } else { InstanceResult::HostNotResolved };
             let hosts = found.iter_mut().filter(|(_, result)| *result == InstanceResult::HostNotUsed);

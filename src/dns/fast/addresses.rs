@@ -12,7 +12,7 @@ use std::{
 use ahash::AHashSet;
 
 /// The lists of a service, by the kind of its addresses and by whether only passing instances count. A list is empty if the
-/// weights of the instances differ.
+/// weights of the instances differ, or if one has a host name.
 #[derive(Default)]
 pub struct AddressLists {
     pub v4: [OnceLock<AddressList<Ipv4Addr, 5>>; 4],

@@ -33,8 +33,21 @@ pub use subsets::{Selected, Selection};
 use table::{ChunkData, ServiceData, Table};
 pub use writer::{Writer, draw};
 
+use crate::respond::address;
 use crate::respond::{AddressKind, Lookup, Name, name::labels_of};
-use lictor_catalog::{FailedHosts, ServiceEntry};
+use lictor_catalog::{FailedHosts, Health, ServiceEntry};
+
+/// Returns the result of [`weights_differ`], which is stored with the service.
+pub fn has_unequal_weights(service: &ServiceEntry) -> bool {
+    *ServiceData::of(service).has_unequal_weights.get_or_init(|| weights_differ(service))
+}
+
+/// Returns whether the instances of a service have different weights for the time in which they pass.
+pub fn weights_differ(service: &ServiceEntry) -> bool {
+    let mut weights =
+        service.instances().map(|instance| address::weight(instance.service.weights, Health::Passing));
+    weights.next().is_some_and(|first| weights.any(|weight| weight != first))
+}
 
 /// Returns the copy of a service in which the instances on failed hosts are critical.
 pub fn mark_failed(service: &ServiceEntry, hosts: &FailedHosts) -> Marked {

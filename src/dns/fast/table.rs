@@ -172,6 +172,7 @@ pub struct ServiceData {
     pub subsets: BySelection<ServiceEntry>,
     pub ports: ByPort<ServiceEntry>,
     pub layouts: OnceLock<Box<Layouts>>,
+    pub has_unequal_weights: OnceLock<bool>,
 }
 
 /// Layouts by their source, by the kind of their addresses, and by whether only passing instances count.
@@ -221,7 +222,8 @@ fn address_list<A: Copy + Eq + Hash, const INLINE: usize>(
     family: Family<A>,
 ) -> AddressList<A, INLINE> {
     let (lists, _) = lists_with_equal_weight(service, addresses, only_passing).unwrap_or_default();
-    AddressList::new(addresses_in(&lists, only_passing, family))
+    let has_hosts = lists.iter().any(|lists| !lists.hosts.get(only_passing).is_empty());
+    AddressList::new(if has_hosts { Vec::new() } else { addresses_in(&lists, only_passing, family) })
 }
 
 impl Whole {

@@ -112,6 +112,10 @@ impl Writer {
             };
         }
         let Some(source) = self.choose_source(request, &parts) else { return Outcome::NoData };
+        let has_hosts = || parts.iter().any(|part| part.count(Source::Hosts, request.only_passing) > 0);
+        if matches!(request.kind, Kind::A | Kind::Aaaa) && source != Source::Hosts && has_hosts() {
+            return self.draw_mixed(request, source, out.len(), random);
+        }
         if let Some(origin) = request.origin {
             self.start_nearest(request, origin, source, &mut parts, random);
         }
@@ -137,14 +141,7 @@ impl Writer {
     /// Returns the kind of data that the response needs, and passes the candidates to the sampler. Returns
     /// `None` if there are no candidates.
     fn choose_source(&mut self, request: &Request, parts: &[Part]) -> Option<Source> {
-        let mut fill = |source| {
-            self.sampler.clear();
-            for part in parts {
-                let count = part.count(source, request.only_passing);
-                self.sampler.push(count, part.equal_weight(request.only_passing));
-            }
-            self.sampler.total() > 0
-        };
+        let mut fill = |source| self.fill(request, parts, source);
         let sources: &[Source] = match request.kind {
             Kind::A => &[Source::V4, Source::Hosts],
             Kind::Aaaa => &[Source::V6, Source::Hosts],
@@ -154,6 +151,43 @@ impl Writer {
             Kind::Other => &[Source::Hosts],
         };
         sources.iter().copied().find(|source| fill(*source))
+    }
+
+    /// Passes the candidates of a source to the sampler, and returns whether there are any.
+    fn fill(&mut self, request: &Request, parts: &[Part], source: Source) -> bool {
+        self.sampler.clear();
+        for part in parts {
+            let count = part.count(source, request.only_passing);
+            self.sampler.push(count, part.equal_weight(request.only_passing));
+        }
+        self.sampler.total() > 0
+    }
+
+    /// Draws from a service that has host names beside the addresses of `family`. The first draw decides the order. The
+    /// others add enough instances of each kind, because the host names may not resolve.
+    #[cold]
+    fn draw_mixed<'a>(
+        &mut self,
+        request: &Request<'a, '_>,
+        family: Source,
+        question_end: usize,
+        random: &mut fastrand::Rng,
+    ) -> Outcome<'a> {
+        let mut all = Vec::new();
+        let mut is_cut = false;
+        for source in [Source::Instances, family, Source::Hosts] {
+            let (mut parts, _) = request.parts();
+            self.fill(request, &parts, source);
+            if let Some(origin) = request.origin {
+                self.start_nearest(request, origin, source, &mut parts, random);
+            }
+            let pool = &Pool { request, parts: &parts, source };
+            if let Outcome::Drawn { instances, cut, .. } = self.draw_instances(pool, question_end, random) {
+                all.extend(instances);
+                is_cut |= cut && source == family;
+            }
+        }
+        Outcome::Drawn { instances: all, cut: is_cut, has_ip: true }
     }
 
     /// Writes A or AAAA records. `pick` returns the address of a candidate.
@@ -270,8 +304,12 @@ impl Writer {
         let (mut instances, mut seen) = (Vec::new(), AHashSet::new());
         while instances.len() < wanted {
             let Some(candidate) = self.sampler.next(pool.weights(), random) else { break };
-            let instance = pool.find(candidate).instance();
-            if seen.insert(ptr::from_ref(instance)) {
+            let found = pool.find(candidate);
+            let instance = found.instance();
+            // A further instance with the same address would add no record.
+            let address =
+                found.record.key_for(pool.source).filter(|_| matches!(pool.source, Source::V4 | Source::V6));
+            if seen.insert(ptr::from_ref(instance)) && address.is_none_or(|key| self.seen.insert(key)) {
                 instances.push(instance);
             }
         }

@@ -30,6 +30,9 @@ pub struct Answer {
     pub unresolved: Vec<UnresolvedHost>,
     /// The name has no IP address, only host names. If none of them can be resolved, the response is a CNAME.
     pub is_alias: bool,
+    /// The first drawn instance has a host name, so its addresses belong before the items.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub starts_with_host: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -191,6 +194,9 @@ impl Answer {
         let before = self.items.len();
         self.items.extend(records.map(Item::new));
         if self.items.len() > before {
+            if mem::take(&mut self.starts_with_host) {
+                self.items.rotate_left(before);
+            }
             self.authority.clear();
             self.merge_records(owner);
         }

@@ -8,7 +8,9 @@ use super::{
     response::{Response, TTL_SECS_MAX},
 };
 use crate::protocol::{
-    AD, CD, HEADER_BYTES, PLAIN_UDP_BYTES, QR, Query, RD, RawRecord, Rcode, TC, message::kind, wire,
+    AD, CD, HEADER_BYTES, PLAIN_UDP_BYTES, QR, Query, RD, RawRecord, Rcode, TC,
+    message::{class, kind},
+    wire,
 };
 
 /// Question for recursors, and the flags that affect the response.
@@ -86,6 +88,17 @@ pub fn is_from_fallback(packet: &[u8]) -> bool {
 }
 
 impl Question {
+    /// Returns a question that a name server can answer without asking another one.
+    pub fn for_probe() -> Question {
+        Question {
+            name: (*b"\x09localhost\0").into(),
+            qtype: kind::A,
+            qclass: class::IN,
+            dnssec_ok: false,
+            cd: false,
+        }
+    }
+
     pub fn new(query: &Query) -> Self {
         Question {
             name: query.name.into(),

@@ -104,6 +104,12 @@ impl Health {
         is_due
     }
 
+    /// Returns the recursors that have not responded to a whole query, nor to any since.
+    pub fn failing(&self) -> Vec<Recursor> {
+        let failing = self.recursors.iter().filter(|(_, health)| health.failures >= DOWN_FAILURES);
+        failing.map(|(recursor, _)| recursor.clone()).collect()
+    }
+
     /// Returns whether a recursor has ever responded, and the number of its failures since then.
     pub fn status(&self, recursor: &Recursor) -> (bool, u32) {
         self.recursors.get(recursor).map_or((false, 0), |health| (health.has_responded, health.failures))

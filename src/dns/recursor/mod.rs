@@ -50,7 +50,7 @@ use inherited::NameServer;
 use response::Response;
 use transport::QueryError;
 
-use super::settings::{DomainRecursors, Recursion, Recursor};
+use super::settings::{DomainRecursors, Protocol, Recursion, Recursor};
 use crate::stats::Counters;
 use lictor_io::{clock::now, mutex::lock, net::tls::Tls, random, task::SpawnBoxed};
 
@@ -196,6 +196,16 @@ impl Recursors {
         (all, CacheStatus { entries: state.cache.entries(), bytes: state.cache.bytes(), hits, misses })
     }
 
+    /// Returns the recursors that count as failed, and asks each whether it is back. They may get no other query.
+    pub fn probe_failed(&self, settings: &Recursion) -> Vec<Recursor> {
+        let mut failed = self.shared.state_for(settings).health.failing();
+        failed.sort_by_key(|recursor| recursor.addr);
+        for recursor in &failed {
+            self.shared.clone().probe(recursor.clone(), Question::for_probe().into(), settings.timeout);
+        }
+        failed
+    }
+
     /// Returns the result of a query. Equal queries at the same time are sent once.
     pub async fn ask(&self, question: Question, settings: &Recursion) -> LookupResult {
         let key = question.key();
@@ -308,6 +318,7 @@ impl Shared {
             // The servers of a domain may resolve outside names differently on purpose. So `recursors` are asked only
             // if these servers have not followed the CNAME.
             let recursors = settings.forward.find(target).map(|(_, recursors)| recursors);
+            let is_open = is_open && settings.resolves(target);
             let recursors = recursors.or(is_open.then_some(&settings.recursors[..])).unwrap_or_default();
             (self.is_own)(target, question.qtype)
                 || !recursors.is_empty() && recursors != settings.recursors_for(&question.name)
@@ -377,8 +388,10 @@ impl Shared {
         let shared = self.clone();
         let probe = async move {
             let _permit = permit;
-            let query =
-                transport::ask(&shared.connections, &recursor, &question, Some(&shared.marker), timeout);
+            // An inherited server may drop queries with EDNS.
+            let marker =
+                Some(&shared.marker).filter(|_| !matches!(recursor.protocol, Protocol::Inherited { .. }));
+            let query = transport::ask(&shared.connections, &recursor, &question, marker, timeout);
             if let Some(outcome) = shared.stop.run_until_cancelled(query).await {
                 let _response = shared.record_outcome(&recursor, outcome);
             }

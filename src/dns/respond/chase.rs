@@ -42,6 +42,7 @@ impl AnswerContext<'_> {
     /// `answer.unresolved`.
     pub(crate) fn resolve_own_hosts(&self, answer: &mut Answer, random: &mut fastrand::Rng) {
         let (mut next, mut others, mut missing) = (0, Vec::new(), None);
+        let own_items = answer.items.len();
         while let Some(host) = answer.unresolved.get(next).cloned() {
             next += 1;
             let (qtype, instances_max) = match host.srv {
@@ -62,7 +63,7 @@ impl AnswerContext<'_> {
             let rcode = (!found.is_alias).then_some(found.rcode.unwrap_or(Rcode::NoError));
             let records = records.filter(is_wanted).collect();
             answer.add_host_records(&host, HostRecords { records, rcode, ede: found.ede });
-            if host.srv.is_none() && answer.items.len() >= self.items_max {
+            if host.srv.is_none() && answer.items.len() >= own_items + self.items_max {
                 return answer.unresolved.clear();
             }
             missing = missing.or((rcode == Some(Rcode::NxDomain)).then_some(host));

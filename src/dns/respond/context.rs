@@ -166,8 +166,8 @@ impl AnswerContext<'_> {
         Answer { is_choice, ..answer }
     }
 
-    /// Returns the different IP addresses of the requested type. If there are none, returns the host names
-    /// that must be resolved instead. `has_ip`: the queried name has IP addresses that are not in `all`.
+    /// Returns the different IP addresses of the requested type, and the host names that must be resolved
+    /// for further ones. `has_ip`: the queried name has IP addresses that are not in `all`.
     pub fn addresses(
         &self,
         all: impl Iterator<Item = address::Addresses>,
@@ -180,18 +180,19 @@ impl AnswerContext<'_> {
             let ips = self.requested_addresses(&found).filter(|ip| seen.insert(*ip));
             let record = |ip| Record { owner: Owner::Question, ttl_secs, data: Data::Address(ip) };
             answer.items.extend(ips.map(record).map(Item::new));
-            if let Some(name) = found.host {
+            let has_address = self.requested_addresses(&found).next().is_some();
+            if let Some(name) = found.host.filter(|_| !has_address) {
+                answer.starts_with_host |= answer.items.is_empty();
                 answer.add_host(UnresolvedHost { name, owner: Some(Owner::Question), srv: None, ttl_secs });
             }
         }
         answer.is_alias = !has_ip && !answer.unresolved.is_empty();
-        let needs_hosts = answer.items.is_empty()
-            && match self.qtype {
-                kind::A | kind::AAAA => true,
-                qtype => answer.is_alias && HOST_TYPES.contains(&qtype),
-            };
+        let needs_hosts = match self.qtype {
+            kind::A | kind::AAAA => true,
+            qtype => answer.is_alias && HOST_TYPES.contains(&qtype),
+        };
         if needs_hosts {
-            Answer { authority: vec![self.soa()], ..answer }
+            Answer { authority: Vec::from_iter(answer.items.is_empty().then(|| self.soa())), ..answer }
         } else {
             self.records_or_no_data(answer.items)
         }

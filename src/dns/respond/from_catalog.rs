@@ -272,6 +272,9 @@ impl<'a> CatalogLookup<'a> {
     ) -> Option<WaitsFor> {
         let (query, zone_at) = (self.catalog_query.query, self.catalog_query.zone_at());
         answer.truncate(answers_max, |_| true);
+        if self.is_for_addresses() && answer.items.len() == answers_max && !answer.starts_with_host {
+            answer.unresolved.clear();
+        }
         let for_subnet = matches!(self.lookup, Lookup::Query(_)) && answer.rcode.is_none();
         if limits.recursion == RecursionPolicy::Allowed && !answer.unresolved.is_empty() {
             return Some(WaitsFor::Hosts { answer, zone_at, answers_max, for_subnet });

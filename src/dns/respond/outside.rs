@@ -92,9 +92,25 @@ impl Responder {
             view.mark_stale(&mut answer);
             let zone_at = QUESTION_AT + name.offset(label);
             ResponseWriter { query, settings, limits, zone_at, answer: &answer }.write(out);
+            if only_fills_gap(view, query, limits) {
+                let waits_for = WaitsFor::FormerName { otherwise: std::mem::take(out) };
+                return Attempt::new(QueryKind::Reverse, Progress::Deferred(waits_for));
+            }
         }
         Attempt { kind: QueryKind::Reverse, progress: Progress::Written, reverse_without_ptr }
     }
+}
+
+/// Returns whether the catalog answers a reverse name only if the inherited name servers have no record for it.
+pub(crate) fn only_fills_gap(view: &View, query: &Query, limits: &ResponseLimits) -> bool {
+    let settings = view.settings;
+    if !settings.host.has_inherited_recursors || !limits.allows_recursion() || query.qtype != kind::PTR {
+        return false;
+    }
+    let name = Name::new(query.name);
+    Reverse::parse(&name, &settings.reverse).is_some_and(|reverse| reverse.zone.is_none())
+        && view.zones.find(&name, query.qtype).is_none()
+        && settings.recursion.forward.find(query.name).is_none()
 }
 
 /// Defers a query for a name outside our zones if the client may use recursion. Otherwise writes a REFUSED
@@ -106,7 +122,7 @@ fn forward_or_refuse(
     out: &mut Vec<u8>,
 ) -> Progress {
     let ede = match limits.recursion {
-        RecursionPolicy::Allowed if settings.recursion.recursors_for(query.name).is_empty() => Some(NOT_OURS),
+        RecursionPolicy::Allowed if !settings.recursion.resolves(query.name) => Some(NOT_OURS),
         RecursionPolicy::Allowed if query.is_whole() && !kind::NEVER_FORWARDED.contains(&query.qtype) => {
             return Progress::Deferred(WaitsFor::Recursors);
         }

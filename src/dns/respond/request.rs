@@ -257,6 +257,8 @@ pub struct DeferredQuery {
     pub transport: QueryTransport,
     /// Replaces [`Settings::joins_families`] for this query.
     pub joins_families: bool,
+    /// Whether the resolver of this host has sent the query.
+    pub is_of_host: bool,
 }
 
 /// Data that a deferred query needs.
@@ -303,6 +305,11 @@ pub enum WaitsFor {
     /// The response of a server to a query for a reverse name. Static zones and recursors are used if it has
     /// no PTR record.
     ReverseName,
+    /// The name that the former name servers of this host have for an address of the catalog.
+    FormerName {
+        /// The response if they have none.
+        otherwise: Vec<u8>,
+    },
     /// The check of its TSIG signature, or the version of the zone that secondary DNS servers transfer.
     Tsig,
 }
@@ -373,6 +380,7 @@ impl DeferredQuery {
             WaitsFor::CompleteCatalog { .. } => COMPLETION_TIMEOUT + recursion.total_timeout(),
             // The CNAME of a recursor may lead into the catalog.
             WaitsFor::Recursors
+            | WaitsFor::FormerName { .. }
             | WaitsFor::Catalog { .. }
             | WaitsFor::Signature { .. }
             | WaitsFor::QueryToken(_)
@@ -422,7 +430,7 @@ impl ResponseLimits {
                 recursion if recursion.serves(client.ip) => RecursionPolicy::Allowed,
                 _ => RecursionPolicy::Denied,
             },
-            has_parent: query.qtype == kind::DS && !settings.recursion.recursors_for(query.name).is_empty(),
+            has_parent: query.qtype == kind::DS && settings.recursion.resolves(query.name),
         }
     }
 

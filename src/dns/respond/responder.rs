@@ -21,6 +21,7 @@ use crate::{
         part::{Gathered, Part},
         recording::Recording,
     },
+    spread,
     stats::{QueryStats, query_log},
     transfer::query::is_wanted,
 };
@@ -38,6 +39,8 @@ pub struct Responder {
     /// both ways.
     pub(super) fast: bool,
     pub(crate) forwarding: Forwarding,
+    /// The port at which the queries arrive. 0 unless they come from a listener.
+    port: u16,
     /// Whether a server has found that the queried reverse name exists.
     pub(super) reverse_exists: bool,
     /// Whether responses are signed if the zone has keys. Off if the caller signs them.
@@ -92,6 +95,7 @@ impl Responder {
             texts: Default::default(),
             fast: true,
             forwarding: Forwarding::Failed(NOT_READY),
+            port: 0,
             reverse_exists: false,
             signs: true,
             reserved_bytes: 0,
@@ -126,6 +130,10 @@ impl Responder {
 
     pub fn with_forwarding(self, forwarding: Forwarding) -> Self {
         Responder { forwarding, ..self }
+    }
+
+    pub(crate) fn at_port(self, port: u16) -> Self {
+        Responder { port, ..self }
     }
 
     /// Sets whether a server has found that the queried reverse name exists.
@@ -198,7 +206,9 @@ impl Responder {
                 };
                 report.kind = attempt.kind;
                 report.reverse_without_ptr = attempt.reverse_without_ptr;
+                let is_of_host = view.settings.host.is_own_resolver(client.ip, self.port);
                 match attempt.progress {
+                    Progress::Written if is_of_host => spread::apply(view, &self.zones, out),
                     Progress::Written => {}
                     Progress::NameIsMissing => report.name_is_missing = true,
                     Progress::Deferred(_) if packet.len() > DeferredQuery::PACKET_BYTES_MAX => {
@@ -215,6 +225,7 @@ impl Responder {
                             kind: report.kind,
                             transport: self.stats.transport(),
                             joins_families: false,
+                            is_of_host,
                         });
                         return Report { outcome: Outcome::Deferred(deferred), ..report };
                     }

@@ -58,15 +58,20 @@ struct Queue {
 /// result has at most `items_max` items, and no authority section.
 pub fn merge(groups: Vec<(usize, Answer)>, items_max: usize, random: &mut fastrand::Rng) -> Answer {
     let has_data = groups.iter().any(|(_, answer)| answer.has_data());
+    let has_hosts = groups.iter().any(|(_, answer)| answer.starts_with_host);
     let mut merged = Answer { is_alias: !has_data, ..Answer::default() };
     let (mut queues, mut alias) = (Vec::new(), None);
+    let mut total = 0;
     for (instances, answer) in groups {
         merged.is_choice |= answer.is_choice;
         merged.size_limited |= answer.size_limited;
         merged.is_alias &= answer.is_alias;
-        // As within one datacenter, host names are used only if no instance has an IP address.
-        let uses_hosts = !has_data || answer.has_data();
-        for host in answer.unresolved.iter().filter(|host| uses_hosts && host.srv.is_none()) {
+        total += instances;
+        // This draws the group of the first instance.
+        if has_hosts && random.usize(..total.max(1)) < instances {
+            merged.starts_with_host = answer.starts_with_host;
+        }
+        for host in answer.unresolved.iter().filter(|host| host.srv.is_none()) {
             merged.add_host(host.clone());
         }
         let (items, aliases): (Vec<_>, Vec<_>) =

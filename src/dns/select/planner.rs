@@ -123,7 +123,7 @@ pub struct Readable<'a, I> {
     outdated: VecDeque<(Source<'a>, &'a Datacenter)>,
     /// The sources that were skipped so far, because a server must answer for them.
     pub remote: Vec<Source<'a>>,
-    /// Whether a source was skipped because nobody can be asked for it.
+    /// Whether a source was skipped because no server can be asked for it.
     pub has_unreachable: bool,
 }
 

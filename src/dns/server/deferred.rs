@@ -22,13 +22,17 @@ use crate::{
     CatalogState, Client, Counters, ForwardError, ForwardedQuery, ForwardedResponse, Forwarder, Forwarding,
     Outcome, Published, QueryKind, QueryTransport, Responder, Rights, Settings, Transport, View,
     forward::{AnswerError, ForwardHandler, NO_SERVER, PartialAnswer, forward_in_order},
-    protocol::{Ede, Parsed, Rcode, ResponseWriter, response_writer::put_servfail, wire},
+    protocol::{
+        Ede, Parsed, Rcode, ResponseWriter, message::kind, raw_record::records,
+        response_writer::put_servfail, wire,
+    },
     recursor::{LoopMarker, Recursors},
     respond::{
-        DeferredQuery, FORWARD_TIMEOUT, FailoverQuery, INVALID_TOKEN, NOT_READY, ResponseLimits, WaitsFor,
-        request::COMPLETION_TIMEOUT,
+        CatalogZones, DeferredQuery, FORWARD_TIMEOUT, FailoverQuery, INVALID_TOKEN, NOT_READY,
+        ResponseLimits, WaitsFor, outside::only_fills_gap, request::COMPLETION_TIMEOUT,
     },
     select::elsewhere::has_code,
+    spread,
     stats::{QueryStats, Stopwatch, query_log},
 };
 use lictor_catalog::{Catalog, Secret, Text, msgpack};
@@ -193,7 +197,7 @@ impl DeferredQueries {
             return put_servfail(out, &query, &limits, LOOP);
         }
         if matches!(deferred.waits_for, WaitsFor::Recursors)
-            && shared.put_cached(out, (&deferred.client, &query), &limits, &settings)
+            && shared.put_cached(out, (&deferred, &query), &limits, &settings)
         {
             return;
         }
@@ -225,7 +229,7 @@ impl Shared {
     fn acquire(&self, waits_for: &WaitsFor, client: &Client, settings: &Settings) -> Result<Permit, Ede> {
         let recursions_max = settings.recursion.in_flight_max;
         let (limiter, limits, too_many) = match waits_for {
-            WaitsFor::Recursors | WaitsFor::Hosts { .. } => {
+            WaitsFor::Recursors | WaitsFor::Hosts { .. } | WaitsFor::FormerName { .. } => {
                 (&self.recursion_limiter, recursions_max, TOO_MANY_RECURSIVE)
             }
             WaitsFor::Fallback { .. } => (&self.fallback_limiter, recursions_max, TOO_MANY_FOR_FALLBACK),
@@ -253,7 +257,8 @@ impl Shared {
         hops: u8,
     ) -> Vec<u8> {
         let mut settings = self.published.settings.load_full();
-        let DeferredQuery { client, packet, mut waits_for, kind, transport, joins_families } = deferred;
+        let DeferredQuery { client, packet, mut waits_for, kind, transport, joins_families, is_of_host } =
+            deferred;
         if joins_families {
             Arc::make_mut(&mut settings).joins_families = true;
         }
@@ -290,6 +295,11 @@ impl Shared {
                     self.ask_for_reverse_name(&client, &packet, token.as_ref(), &settings).await
                 }
                 WaitsFor::Recursors => Err(self.recurse(&client, &query, &settings, hops).await),
+                WaitsFor::FormerName { otherwise } => {
+                    let former = self.recurse(&client, &query, &settings, hops).await;
+                    let has_name = records(&former).iter().any(|(.., record)| record.kind == kind::PTR);
+                    Err(if has_name { former } else { otherwise })
+                }
                 WaitsFor::Fallback { otherwise } => {
                     let limits = ResponseLimits::new(&settings, &client, &query);
                     Err(self.fallback.respond(&packet, &query, &limits, otherwise, &settings).await)
@@ -321,12 +331,21 @@ impl Shared {
             }
         };
         drop(permit);
+        if is_of_host {
+            self.spread(&mut response);
+        }
         let stats = &self.stats[transport as usize];
         self.signing.sign(&client, &query, &settings, &self.published, stats, &mut response).await;
         if hops == 0 {
             self.count(kind, transport, query.qtype, &response);
         }
         response
+    }
+
+    fn spread(&self, response: &mut Vec<u8>) {
+        let snapshot = self.published.load();
+        let view = snapshot.view();
+        spread::apply(&view, &CatalogZones::new(view.settings), response);
     }
 
     /// Answers a query again when the catalog is complete. If it is not complete in time, the response is SERVFAIL,
@@ -443,7 +462,14 @@ impl Shared {
         settings: &Settings,
     ) -> Result<WaitsFor, Vec<u8>> {
         match self.forward(client, packet, (None, token), settings).await {
-            Ok(response) if !response.reply.is_empty() && !response.unsure => Err(response.reply.into()),
+            Ok(response) if !response.reply.is_empty() && !response.unsure => {
+                let Parsed::Query(query) = wire::parse(packet) else { return Err(response.reply.into()) };
+                let limits = ResponseLimits::new(settings, client, &query);
+                match only_fills_gap(&self.published.load().view(), &query, &limits) {
+                    true => Ok(WaitsFor::FormerName { otherwise: response.reply.into() }),
+                    false => Err(response.reply.into()),
+                }
+            }
             Ok(response) => self.resolve_reverse(client, packet, settings, response),
             Err(error) if settings.allow_stale && self.has_catalog() => {
                 self.answer_from_replica(client, packet, settings, &error)
@@ -590,7 +616,7 @@ impl Drop for InProgress {
 
 /// Returns whether recursors are configured for the name in a query.
 fn has_recursors(packet: &[u8], settings: &Settings) -> bool {
-    matches!(wire::parse(packet), Parsed::Query(query) if !settings.recursion.recursors_for(query.name).is_empty())
+    matches!(wire::parse(packet), Parsed::Query(query) if settings.recursion.resolves(query.name))
 }
 
 /// Returns a SERVFAIL response to a packet that contains a query.

@@ -147,6 +147,7 @@ mod tests {
             kind: QueryKind::Service,
             transport: QueryTransport::Tcp,
             joins_families: false,
+            is_of_host: false,
         };
         let (mut out, done) = (Vec::new(), done.clone());
         queries.run(Box::new(query), &mut out, move |response| drop(done.send(response)));

@@ -143,6 +143,16 @@ impl HttpsQueries {
         NameReader { zones, datacenters: datacenters.load_full(), catalog: catalog.load_full() }
     }
 
+    /// Returns the recursors that count as failed, and asks each whether it is back.
+    pub fn probe_failed_recursors(&self) -> Vec<crate::Recursor> {
+        self.deferred_queries.recursors().probe_failed(&self.published.settings.load().recursion)
+    }
+
+    /// Describes which of the addresses in a response the programs of this host would use.
+    pub fn spread_note(&self, response: &[u8]) -> Option<&'static str> {
+        crate::spread::note(&self.published.load().view(), response)
+    }
+
     pub fn sources(&self) -> Sources {
         let settings = self.published.settings.load_full();
         let (recursors, cache) = self.deferred_queries.recursors().status(&settings.recursion);

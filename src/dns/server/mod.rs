@@ -51,8 +51,8 @@ pub struct Server {
     tcp: Vec<BoundListener>,
     tcp_limits: tcp::Limits,
     tls_limits: tcp::Limits,
-    /// UDP sockets that are served packet by packet, each by one task.
-    udp_plain: Vec<BoundDatagram>,
+    /// UDP sockets that are served packet by packet, each by one task, with their ports.
+    udp_plain: Vec<(BoundDatagram, u16)>,
     /// UDP sockets that are served in batches, each by one thread.
     udp_batch: Vec<Socket>,
     /// Inherited UDP sockets that are served in batches. Several threads share each of them.
@@ -229,6 +229,7 @@ impl Server {
         let mut tasks = JoinSet::new();
         tasks.spawn_boxed(advance_history(published.counters.clone(), shutdown.clone()));
         let tcp = tcp::ListenerTask {
+            port: 0,
             limits: self.tcp_limits,
             limiter: Arc::default(),
             published: published.clone(),
@@ -238,7 +239,8 @@ impl Server {
             handshake_log: Arc::default(),
         };
         for socket in self.tcp {
-            tasks.spawn_boxed(tcp.clone().serve(socket.start()?, shutdown.clone(), drained.clone()));
+            let task = tcp::ListenerTask { port: socket.local_addr()?.port(), ..tcp.clone() };
+            tasks.spawn_boxed(task.serve(socket.start()?, shutdown.clone(), drained.clone()));
         }
         let tls = tcp::ListenerTask {
             limits: self.tls_limits,
@@ -251,9 +253,10 @@ impl Server {
         for socket in self.tls_sockets {
             tasks.spawn_boxed(tls.clone().serve(socket.start()?, shutdown.clone(), drained.clone()));
         }
-        for socket in self.udp_plain {
+        for (socket, port) in self.udp_plain {
             tasks.spawn_boxed(udp::serve(
                 socket.start()?,
+                port,
                 published.clone(),
                 deferred_queries.clone(),
                 shutdown.clone(),
@@ -320,14 +323,14 @@ impl Server {
         let bind = || bind_udp(addr, only_v6, threads > 1, batch);
         match (inherited.first(), batch) {
             (Some(_), true) => self.udp_shared.extend(share(&inherited, addr, threads)?),
-            (Some(_), false) => {
-                self.udp_plain.extend(share(&inherited, addr, threads)?.into_iter().map(Into::into))
-            }
+            (Some(_), false) => self.udp_plain.extend(
+                share(&inherited, addr, threads)?.into_iter().map(|socket| (socket.into(), addr.port())),
+            ),
             (None, true) => {
                 self.udp_batch.extend((0..threads).map(|_| bind()).collect::<io::Result<Vec<_>>>()?)
             }
             (None, false) => {
-                let sockets = (0..threads).map(|_| BoundDatagram::new(addr, bind));
+                let sockets = (0..threads).map(|_| Ok((BoundDatagram::new(addr, bind)?, addr.port())));
                 self.udp_plain.extend(sockets.collect::<io::Result<Vec<_>>>()?);
             }
         }

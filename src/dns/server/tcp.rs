@@ -79,6 +79,8 @@ impl Limits {
 /// Task that accepts the connections of one listener. Its clones for other listeners share the limits and statistics.
 #[derive(Clone)]
 pub struct ListenerTask {
+    /// The port of the listener. 0 for DNS over TLS.
+    pub port: u16,
     pub limits: Limits,
     pub limiter: Arc<ClientLimiter>,
     pub published: Published,
@@ -149,7 +151,7 @@ impl ListenerTask {
     }
 
     fn connection<S>(self, stream: S, from: IpAddr) -> Connection<S> {
-        let responder = Responder::with_stats(self.stats, false);
+        let responder = Responder::with_stats(self.stats, false).at_port(self.port);
         Connection {
             responses_left: match self.limits.responses_max {
                 u32::MAX => u64::MAX,

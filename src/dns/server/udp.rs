@@ -34,13 +34,14 @@ const ERROR_PAUSE: Duration = Duration::from_millis(1);
 /// Answers queries until `shutdown` is cancelled.
 pub async fn serve(
     socket: Datagram,
+    port: u16,
     published: Published,
     deferred_queries: DeferredQueries,
     shutdown: CancellationToken,
 ) {
     let socket = Arc::new(socket);
     let mut responder = Responder::with_stats(published.counters.add_stats(QueryTransport::UdpPlain), true);
-    responder = responder.with_forwarding(deferred_queries.forwarding());
+    responder = responder.with_forwarding(deferred_queries.forwarding()).at_port(port);
     let mut packet = vec![0; 65_535];
     let mut response = Vec::new();
     loop {

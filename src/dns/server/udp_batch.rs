@@ -138,7 +138,8 @@ fn serve(
     deferred_queries: &DeferredQueries,
 ) {
     let mut responder = Responder::with_stats(published.counters.add_stats(QueryTransport::UdpBatch), true);
-    responder = responder.with_forwarding(deferred_queries.forwarding());
+    let port = socket.local_addr().ok().and_then(|addr| addr.as_socket()).map_or(0, |addr| addr.port());
+    responder = responder.with_forwarding(deferred_queries.forwarding()).at_port(port);
     exchange(
         socket,
         waiter,

@@ -380,6 +380,9 @@ table! {
         ResolverDisconnected = "resolver_disconnected",
             "programs of this host no longer ask lictor, so they do not find services",
             "run `sudo lictor dns install -apply`, or -undo if that is intended";
+        RecursorDead = "recursor_dead",
+            "a recursor of this agent does not respond, so outside names fail or are slow",
+            "repair it, or remove it from `recursors` or /etc/resolv.conf";
         HostRemoved = "host_removed",
             "this host was removed from its datacenter",
             "run `sudo lictor reset`, or in a container empty its data directory; to return, it then needs a new invitation";
@@ -508,5 +511,8 @@ table! {
         LoopbackPublished = "loopback_published",
             "DNS returns a loopback address for a service, so clients on other hosts connect to themselves",
             "remove the address from the service, unless every host runs it";
+        WeightsIgnored = "weights_ignored",
+            "the catalog has weights or `Near`, but programs of this host may ignore them, because glibc sorts addresses",
+            "set lictor.dns.host_port as docs/dns.md describes, or lictor.dns.spread = false";
     }
 }

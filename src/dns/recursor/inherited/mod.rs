@@ -19,7 +19,6 @@ use futures_util::future::{BoxFuture, join_all, maybe_done};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{codec::Question, response::Response, transport::QueryError};
-use crate::protocol::message::{class, kind};
 use lictor_io::mutex::lock;
 
 /// One inherited name server, and what this agent has learned about it.
@@ -165,15 +164,11 @@ impl NameServer {
             return;
         }
         memory.probed_at = Some(Instant::now());
-        let localhost = Question {
-            name: (*b"\x09localhost\0").into(),
-            qtype: kind::A,
-            qclass: class::IN,
-            dnssec_ok: false,
-            cd: false,
-        };
-        let questions =
-            [Some(localhost.into()), memory.answered.clone(), memory.is_dead.then(|| unanswered.clone())];
+        let questions = [
+            Some(Question::for_probe().into()),
+            memory.answered.clone(),
+            memory.is_dead.then(|| unanswered.clone()),
+        ];
         let server = self.clone();
         self.link.spawn(Box::pin(async move {
             let responses = join_all(questions.iter().flatten().map(|question| server.send(question, false)));

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::*;
 use crate::protocol::Rcode;
+use crate::protocol::message::{class, kind};
 
 /// A name server that marks its responses with its ID.
 #[derive(Clone, Default)]

@@ -58,7 +58,7 @@ impl Shared {
     pub(super) fn put_cached(
         &self,
         out: &mut Vec<u8>,
-        (client, query): (&Client, &Query),
+        (deferred, query): (&DeferredQuery, &Query),
         limits: &ResponseLimits,
         settings: &Settings,
     ) -> bool {
@@ -67,8 +67,13 @@ impl Shared {
         };
         match put_result(out, query, limits, &result) {
             None => {}
-            Some(aliases) => match self.answer_target(client, &aliases) {
-                (Ok(response), is_choice) => *out = join(aliases, &response, is_choice, query, limits),
+            Some(aliases) => match self.answer_target(&deferred.client, &aliases) {
+                (Ok(response), is_choice) => {
+                    *out = join(aliases, &response, is_choice, query, limits);
+                    if deferred.is_of_host {
+                        self.spread(out);
+                    }
+                }
                 (Err(_), _) => return false,
             },
         }

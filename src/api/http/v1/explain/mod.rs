@@ -99,6 +99,7 @@ async fn explain(call: Call) -> Outcome {
             }
         }
         if from.is_none() && call.query.get("response").is_none() {
+            explanation.notes.extend(call.api.dns.spread_note(&explanation.message).map(String::from));
             containers::add_notes(&call, has_server, &mut explanation).await;
         }
         if has_server && from.is_none() && call.query.get("response").is_none() {
