@@ -66,6 +66,8 @@ pub async fn join(flags: &mut Flags, config: &Config) -> Result<bool, String> {
             bind: None,
             client: None,
             dns: None,
+            host_port: None,
+            advertise_wan: None,
             wants_https: false,
         };
         let http_addr =

@@ -45,7 +45,7 @@ use lictor_admission::{
 use lictor_api::http::status::Problem;
 use lictor_catalog::HostRole;
 use lictor_config::{AddressSource, Config, Flags, UNPROTECTED_KEY, load, parse_flags};
-use lictor_io::{atomic_file, host, net::reachable_address};
+use lictor_io::{atomic_file, host, net::reachable_address, problems::Code};
 
 #[derive(Args)]
 pub struct Init {
@@ -57,6 +57,9 @@ pub struct Init {
     /// address at which other agents reach this one (default: the agent chooses one, and follows changes)
     #[arg(long, value_name = "ADDRESS")]
     bind: Option<IpAddr>,
+    /// for a server behind NAT: address at which other datacenters reach it
+    #[arg(long, value_name = "ADDRESS")]
+    advertise_wan: Option<IpAddr>,
     /// address to listen on for DNS and HTTP (default 127.0.0.1)
     #[arg(long, value_name = "ADDRESS")]
     client: Option<IpAddr>,
@@ -103,7 +106,7 @@ async fn run(flags: Init) -> Outcome {
     let is_system = flags.dir.is_none();
     let has_unit = is_system && unit::has_systemd();
     let connects_dns = is_system && !flags.no_dns;
-    let mut setup = plan(&flags, connects_dns).map_err(failed)?;
+    let mut setup = plan(&flags).map_err(failed)?;
     let before = setup.check().map_err(failed)?;
     // A host of 0.1.0 has not stored its flag.
     let keeps_dns = before.is_none() && (flags.https || setup.layout.host().is_some_and(|host| host.no_dns));
@@ -117,6 +120,9 @@ async fn run(flags: Init) -> Outcome {
             }
             (Origin::Invited(_), None) => consul::warn_if_present(&setup.layout),
             _ => {}
+        }
+        if connects_dns {
+            add_listener(&mut setup).map_err(failed)?;
         }
         find_address(&mut setup).await.map_err(failed)?;
     }
@@ -162,7 +168,7 @@ async fn run(flags: Init) -> Outcome {
     Ok(())
 }
 
-fn plan(flags: &Init, connects_dns: bool) -> Result<Setup, String> {
+fn plan(flags: &Init) -> Result<Setup, String> {
     let layout = Layout::of_flag(flags.dir.clone())?;
     let invitation = match &flags.invitation[..] {
         [] => at_start::given(flags.invitation_file.as_deref())?,
@@ -190,8 +196,6 @@ fn plan(flags: &Init, connects_dns: bool) -> Result<Setup, String> {
         None => Origin::First { datacenter: config.datacenter, snapshot: flags.restore.clone() },
     };
     let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
-    let dns = (connects_dns && install::needs_port_53()).then(|| SocketAddr::from((loopback, 53)));
-    let dns = dns.filter(|address| !of_consul.is_some_and(|config| config.agent.dns_addrs.contains(address)));
     let default_http = consul.as_ref().map_or((loopback, 8500).into(), |consul| consul.http_addr);
     let http_addr = SocketAddr::new(flags.client.unwrap_or(default_http.ip()), default_http.port());
     let http_addr = reachable_address(http_addr).to_string();
@@ -200,7 +204,9 @@ fn plan(flags: &Init, connects_dns: bool) -> Result<Setup, String> {
         has_data_dir: true,
         bind: flags.bind,
         client: flags.client,
-        dns,
+        dns: None,
+        host_port: None,
+        advertise_wan: flags.advertise_wan,
         wants_https: !flags.no_https,
     };
     Ok(Setup { layout, origin, own, http_addr, no_dns: flags.no_dns, address: None, owner: None, consul })
@@ -232,6 +238,16 @@ fn load_defaults(arguments: &[String]) -> Result<Config, String> {
         ..parse_flags(arguments).map_err(|error| error.to_string())?
     };
     load(&flags).map_err(|errors| errors.to_string())
+}
+
+/// Gives the agent the listener that the resolver of this host needs, before an invitation is spent.
+fn add_listener(setup: &mut Setup) -> Result<(), String> {
+    let advice = "Nothing was changed. With -no-dns, lictor leaves the resolver alone.";
+    let listener = install::examine::listener().map_err(|error| format!("{error}.\n{advice}"))?;
+    let of_consul = setup.consul.as_ref().map_or(&[][..], |consul| &consul.config().agent.dns_addrs);
+    setup.own.host_port = listener.map(|address| address.port());
+    setup.own.dns = listener.filter(|address| !of_consul.contains(address));
+    Ok(())
 }
 
 /// Checks the address in `-bind`, or chooses one, before an invitation is spent.
@@ -278,6 +294,7 @@ fn repair(setup: &Setup, flags: &Init) -> Result<(), String> {
     report(format!("This host is set up already; {} stays as it is.", path.display()));
     let given = [
         ("-bind", flags.bind.is_some()),
+        ("-advertise-wan", flags.advertise_wan.is_some()),
         ("-client", flags.client.is_some()),
         ("-node", flags.node.is_some()),
         ("-datacenter", flags.datacenter.is_some()),
@@ -367,7 +384,11 @@ async fn wait_until_healthy(client: &Client, layout: &Layout, config: &Config) -
 async fn check_health(client: &Client, node: &str) -> Result<bool, String> {
     let problems: Vec<Problem> =
         client.read(Request::get("/v1/agent/problems")).await.map_err(|error| error.to_string())?;
-    let is_own_fault = |problem: &Problem| problem.is_fault() && !problem.concerns_other_servers(node);
+    // The next step connects the resolver.
+    let of_resolver = [Code::ResolverDisconnected, Code::RecursorDead].map(|code| code.row().name);
+    let is_own_fault = |problem: &Problem| {
+        problem.is_fault() && !of_resolver.contains(&&*problem.code) && !problem.concerns_other_servers(node)
+    };
     problems.into_iter().find(is_own_fault).map_or(Ok(()), |problem| Err(problem.text))?;
     let checks = client.read(Request::get(format!("/v1/health/node/{node}"))).await;
     let checks: Vec<Value> = checks.unwrap_or_default();

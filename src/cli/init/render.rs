@@ -19,6 +19,9 @@ pub struct Own {
     pub client: Option<IpAddr>,
     /// A further address for DNS.
     pub dns: Option<SocketAddr>,
+    /// The port that only the resolver of the host asks.
+    pub host_port: Option<u16>,
+    pub advertise_wan: Option<IpAddr>,
     pub wants_https: bool,
 }
 
@@ -68,10 +71,12 @@ pub fn config(own: &Own, joined: &Joined, layout: &Layout) -> String {
     let client = own
         .client
         .map(|address| format!("# The address for DNS and the HTTP API.\nclient_addr = \"{address}\"\n"));
-    let dns = own.dns.map(|address| {
-        format!(
-            "\n  # Programs of this host find the agent here.\n  dns {{\n    listen = [\"{address}\"]\n  }}\n"
-        )
+    let advertise_wan = own.advertise_wan.map(|address| {
+        format!("# The address at which other datacenters reach this server.\nadvertise_addr_wan = \"{address}\"\n")
+    });
+    let listen = own.dns.map(|address| format!("    listen    = [\"{address}\"]\n")).unwrap_or_default();
+    let dns = own.host_port.map(|port| {
+        format!("\n  # Programs of this host find the agent here. A load balancer should ask port 8600.\n  dns {{\n{listen}    host_port = {port}\n  }}\n")
     });
     let wan = only(
         !joined.primary_servers.is_empty(),
@@ -91,7 +96,7 @@ server     = {is_server}
 
 primary_datacenter = {primary}
 domain             = {domain}
-{data}{bind}{client}
+{data}{bind}{advertise_wan}{client}
 # The servers at the time of the setup. The agent also remembers all members that it has seen.
 retry_join         = {servers}
 rejoin_after_leave = true
@@ -126,6 +131,7 @@ lictor {{
         datacenter = quoted(&joined.datacenter),
         primary = quoted(&joined.primary_datacenter),
         domain = quoted(&joined.domain),
+        advertise_wan = advertise_wan.unwrap_or_default(),
         bind = bind.unwrap_or_default(),
         client = client.unwrap_or_default(),
         servers = list(&joined.servers),

@@ -4,6 +4,8 @@
 pub enum Kind {
     /// Address and name server are fixed, and no program writes the file.
     Static,
+    /// The same, with a dnsmasq that the host does not ask.
+    Dnsmasq,
     Resolved,
     ResolvedWithoutStub,
     Dhclient,
@@ -35,6 +37,7 @@ impl Kind {
     pub fn layer(self) -> Option<&'static str> {
         match self {
             Kind::Static => None,
+            Kind::Dnsmasq => Some("dnsmasq"),
             Kind::Resolved | Kind::ResolvedWithoutStub => Some("resolved"),
             Kind::Dhclient => Some("dhclient"),
             Kind::Resolvconf => Some("resolvconf"),
@@ -47,7 +50,7 @@ impl Kind {
     /// Returns the command that renews the lease. dhclient has none, and does that every 5 s.
     pub fn renewal(self) -> &'static str {
         match self {
-            Kind::Static | Kind::Dhclient | Kind::Resolvconf | Kind::Openresolv => "true",
+            Kind::Static | Kind::Dnsmasq | Kind::Dhclient | Kind::Resolvconf | Kind::Openresolv => "true",
             Kind::Resolved | Kind::ResolvedWithoutStub => "networkctl reconfigure eth0",
             Kind::Dhcpcd => "dhcpcd -n eth0",
             Kind::NetworkManager | Kind::NetworkManagerWithDnsmasq => "nmcli connection up eth0",
@@ -57,7 +60,7 @@ impl Kind {
     /// Returns the script that configures a host with this number, in its root directory.
     pub fn setup(self, number: u8) -> String {
         let own = match self {
-            Kind::Static => format!(
+            Kind::Static | Kind::Dnsmasq => format!(
                 "{NETWORKD}\necho Address=10.98.0.{number}/24 >>etc/systemd/network/eth0.network
                  echo nameserver 10.98.0.254 >etc/resolv.conf"
             ),

@@ -53,7 +53,9 @@ impl Lab {
     }
 
     fn run_with_weight(cpu_weight: u8, test: impl FnOnce(&Lab) + Send) {
-        let Some(layers) = installed("hosts/installed").filter(|_| has("systemd-nspawn") && has("dnsmasq"))
+        let release = std::env::var("LICTOR_DEBIAN").map(|name| format!("-{name}")).unwrap_or_default();
+        let Some(layers) = installed(&format!("hosts{release}/installed"))
+            .filter(|_| has("systemd-nspawn") && has("dnsmasq"))
         else {
             return;
         };

@@ -3,6 +3,7 @@
 mod kind;
 mod lab;
 mod packages;
+mod resolver;
 mod routine;
 mod second_day;
 

@@ -2,6 +2,7 @@
 
 use super::{files::Files, owner::Owner, render::Resolver};
 use lictor_agent::sockets::port_conflict;
+use lictor_io::host;
 
 /// The detected resolver, and the reason for the decision.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,7 +31,7 @@ const CONFIGURATIONS: [(Resolver, &str); 4] = [
 ];
 
 /// Detects the resolver. `is_running_system` means that the files belong to the running system, so that its processes
-/// count too.
+/// decide.
 ///
 /// # Errors
 /// Several resolvers are possible. The message asks the user to choose one.
@@ -48,7 +49,18 @@ pub fn detect(files: &dyn Files, is_running_system: bool) -> Result<Found, Strin
     }
     if is_running_system {
         let holders = port_conflict::holders("UDP", ([127, 0, 0, 1], 53).into());
-        evidence.on_port_53 = holders.into_iter().filter_map(|holder| Some(holder.process?.1)).collect();
+        // Only root sees all processes. For others, the files are a hint at which one has the port.
+        if holders.iter().all(|holder| holder.process.is_some()) {
+            evidence.configured.clear();
+        }
+        for (id, name) in holders.into_iter().filter_map(|holder| holder.process) {
+            let arguments = host::system_file(&format!("/proc/{id}/cmdline"));
+            evidence.on_port_53.push(if arguments.contains("/NetworkManager/") {
+                "NetworkManager".into()
+            } else {
+                name
+            });
+        }
     }
     choose(&evidence)
 }
@@ -61,13 +73,7 @@ fn choose(evidence: &Evidence) -> Result<Found, String> {
     }
     for process in &evidence.on_port_53 {
         let resolver = match process.as_str() {
-            "dnsmasq"
-                if evidence.owner == Owner::NetworkManager
-                    && asked == ["127.0.0.1"]
-                    && evidence.configured.is_empty() =>
-            {
-                Resolver::NetworkManager
-            }
+            "NetworkManager" => Resolver::NetworkManager,
             "dnsmasq" => Resolver::Dnsmasq,
             "unbound" => Resolver::Unbound,
             "named" => Resolver::Bind,
@@ -81,7 +87,7 @@ fn choose(evidence: &Evidence) -> Result<Found, String> {
     match evidence.configured.as_slice() {
         [] => found(
             Resolver::ResolvConf(evidence.owner),
-            format!("no local resolver is installed, /etc/resolv.conf names {}", asked.join(", ")),
+            format!("no local resolver is in use, /etc/resolv.conf names {}", asked.join(", ")),
         ),
         [(resolver, path)] => found(*resolver, format!("{path} exists")),
         several => {

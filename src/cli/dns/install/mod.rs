@@ -3,12 +3,17 @@
 
 #![expect(clippy::disallowed_methods, reason = "these commands change the real host, and are not simulated")]
 
+mod containers;
+mod describe;
 mod detect;
+pub mod examine;
 mod files;
+mod link;
 mod owner;
 mod plan;
 mod render;
 mod reverse;
+mod snippet;
 mod system;
 mod verify;
 
@@ -24,8 +29,12 @@ use crate::{
     failure::{Failure, Outcome},
     output::{print, print_error, report},
 };
+use describe::{action, revert, show};
 use files::{Change, Files, State};
-use lictor_agent::{host::resolv_conf, sockets::port_conflict};
+use lictor_agent::{
+    host::{resolv_conf, resolver::look_up},
+    sockets::port_conflict,
+};
 use lictor_dns::PRIVATE_NETWORKS;
 use lictor_io::net::name_servers;
 use owner::Owner;
@@ -44,6 +53,9 @@ pub struct Install {
     /// remove all changes of earlier runs, for every resolver
     #[arg(long)]
     undo: bool,
+    /// configure Docker and podman instead, so that their containers resolve services; also works with -undo
+    #[arg(long, conflicts_with_all = ["resolver", "server", "reverse", "ask"])]
+    containers: bool,
     /// resolver to configure: systemd-resolved, dnsmasq, unbound, bind, NetworkManager (its dnsmasq) or resolv.conf (default: the one in use)
     #[arg(long, value_name = "NAME")]
     resolver: Option<String>,
@@ -66,10 +78,13 @@ pub struct Install {
     /// change files below this directory instead of /, and do not reload the resolver
     #[arg(long, value_name = "DIRECTORY", default_value = "/")]
     root: PathBuf,
+    #[arg(skip)]
+    is_for_init: bool,
 }
 
 /// Maximum length of the name in `-outside`. The test adds a label to it.
 const OUTSIDE_BYTES_MAX: usize = 200;
+const MUSL: &str = "Warning: this host uses musl, which asks all name servers at once, so the others will sometimes deny a service. Move them from /etc/resolv.conf into `recursors`, and run `lictor reload`.";
 const KEPT: &str = "The changed files were kept. Revert with `lictor dns install -undo`.";
 
 fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
@@ -77,7 +92,7 @@ fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
 }
 
 impl Install {
-    /// Returns the flags of `lictor dns install -apply`.
+    /// Returns the flags with which `lictor init` connects the host.
     pub fn apply() -> Install {
         let (outside, root) = ("example.com".into(), "/".into());
         let (resolver, domain, server, ask) = (None, None, None, None);
@@ -85,6 +100,8 @@ impl Install {
             dry_run: false,
             apply: true,
             undo: false,
+            containers: false,
+            is_for_init: true,
             resolver,
             domain,
             server,
@@ -94,11 +111,6 @@ impl Install {
             root,
         }
     }
-}
-
-/// Returns whether programs of this host would ask the agent directly, which works only on port 53.
-pub fn needs_port_53() -> bool {
-    detect::detect(&Host::new("/".into()), true).is_ok_and(|found| found.resolver.is_direct())
 }
 
 /// Does the same as `lictor dns install -undo`.
@@ -112,23 +124,64 @@ pub async fn install(client: Client, flags: Install) -> Outcome {
     }
     let needs_agent = !flags.undo && (flags.domain.is_none() || flags.server.is_none());
     let agent = if needs_agent { agent_settings(&client).await } else { AgentSettings::default() };
-    change_resolver(flags, agent)
+    let host = Host::new(flags.root.clone());
+    match (flags.undo, flags.containers) {
+        (true, true) => containers::undo(&host, flags.dry_run),
+        (true, false) => uninstall(&host, flags.dry_run),
+        (false, true) => {
+            let domain = flags.domain.or(agent.domain).unwrap_or_else(|| "consul".into());
+            containers::install(&host, &domain, flags.apply)
+        }
+        (false, false) => {
+            let resolver = host.refine(resolver(&flags, &host)?);
+            let forwarding = forwarding(&flags, &agent, resolver)?;
+            change_resolver(&flags, &agent, resolver, &forwarding)?;
+            if flags.apply && host.is_running_system() {
+                test_programs(&flags, &host, resolver, &forwarding.domain).await?;
+            }
+            Ok(())
+        }
+    }
 }
 
-/// Domain and DNS addresses of the running agent.
-type AgentSettings = (Option<String>, Vec<SocketAddr>);
+/// What the running agent says about its DNS server.
+#[derive(Default)]
+struct AgentSettings {
+    domain: Option<String>,
+    listeners: Vec<SocketAddr>,
+    host_port: Option<u64>,
+}
 
-fn change_resolver(flags: Install, agent: AgentSettings) -> Outcome {
-    let host = Host::new(flags.root.clone());
-    if flags.undo {
-        return uninstall(&host, flags.dry_run);
+/// Looks a name up as programs do. Only `lictor init` needs that to work, because a resolver may serve other hosts.
+async fn test_programs(flags: &Install, host: &Host, resolver: Resolver, domain: &str) -> Outcome {
+    let has_musl = host.read("/bin/sh").ok().flatten().is_some_and(|program| program.contains("/ld-musl-"));
+    if has_musl && planned_name_servers(host, &[]).is_ok_and(|servers| servers.len() > 1) {
+        print_error(MUSL);
+        return Ok(());
     }
-    let resolver = resolver(&flags, &host)?;
-    let forwarding = forwarding(&flags, &agent, resolver)?;
-    let snippets = render::render(resolver, &forwarding).map_err(Failure::new)?;
-    let changes = plan::install(resolver, &forwarding, &host).map_err(Failure::new)?;
+    let Err(problem) = look_up(domain).await else { return Ok(()) };
+    let advice = examine::check_asked(host, resolver).err();
+    let advice =
+        advice.unwrap_or("Check the line `hosts` in /etc/nsswitch.conf, and a cache such as nscd".into());
+    let text = format!("programs of this host do not find services: {problem}. {advice}.");
+    if flags.is_for_init {
+        return Err(Failure::new(text));
+    }
+    print_error(format_args!("Warning: {text}"));
+    Ok(())
+}
+
+fn change_resolver(
+    flags: &Install,
+    agent: &AgentSettings,
+    resolver: Resolver,
+    forwarding: &Forwarding,
+) -> Outcome {
+    let host = Host::new(flags.root.clone());
+    let snippets = render::render(resolver, forwarding).map_err(Failure::new)?;
+    let changes = plan::install(resolver, forwarding, &host).map_err(Failure::new)?;
     if !resolver.is_direct() {
-        check_reverse(&flags, &forwarding)?;
+        check_reverse(flags, forwarding)?;
     }
     if changes.is_empty() {
         report(format!("{}: already configured, nothing to change.", resolver.name()));
@@ -142,29 +195,51 @@ fn change_resolver(flags: Install, agent: AgentSettings) -> Outcome {
         write(&host, resolver, &changes, &snippets)?;
         return match flags.ask {
             Some(at) => {
-                test_resolver(at, &forwarding, None).map_err(|text| Failure::new(format!("{text}\n{KEPT}")))
+                test_resolver(at, forwarding, None).map_err(|text| Failure::new(format!("{text}\n{KEPT}")))
             }
             None => print("The resolver was not reloaded or tested, because -root is set."),
         };
     }
-    let at = flags.ask.unwrap_or(resolver_address(resolver, &forwarding));
+    let at = flags.ask.unwrap_or(resolver_address(resolver, forwarding));
     let unchanged = |text: String| Failure::new(format!("{text}\nNothing was changed."));
-    check_agent(resolver, &forwarding).map_err(unchanged)?;
+    check_agent(resolver, forwarding).map_err(unchanged)?;
     let outside = match resolver {
         Resolver::ResolvConf(_) => {
             let mut former = planned_name_servers(&host, &changes).map_err(unchanged)?;
-            former.retain(|server| *server != forwarding.server && !agent.1.contains(server));
-            check_former_servers(&former, &flags.outside).map_err(unchanged)?
+            former.retain(|server| *server != forwarding.server && !agent.listeners.contains(server));
+            // The test queries use UDP.
+            let needs_tcp = host
+                .read(resolv_conf::PATH)
+                .is_ok_and(|text| resolv_conf::has_option(&text.unwrap_or_default(), "use-vc"));
+            match (!needs_tcp).then(|| check_former_servers(&former, &flags.outside)) {
+                Some(Err(problem)) if !flags.is_for_init => return Err(unchanged(problem)),
+                Some(Ok(outside)) => outside,
+                Some(Err(_)) | None => {
+                    report(format!(
+                        "Outside names are not tested, because {} does not resolve over UDP.",
+                        flags.outside
+                    ));
+                    None
+                }
+            }
         }
         // The change cannot break names that do not resolve now.
         _ => OutsideName::find(&[at], &flags.outside).ok(),
     };
     write(&host, resolver, &changes, &snippets)?;
     // Another program may have overwritten the file since an earlier run.
-    let is_current = changes.is_empty() && first_server(&host, resolver, &forwarding).is_ok();
+    let is_current = changes.is_empty()
+        && first_server(&host, resolver, forwarding).is_ok()
+        && verify::has_zone(at, &forwarding.domain);
     let is_reloaded = is_current || reload(&host, resolver, true)?;
-    let tested = verify::eventually(|| first_server(&host, resolver, &forwarding))
-        .and_then(|()| test_resolver(at, &forwarding, outside.as_ref()));
+    // The link replaces the global server that an earlier version has configured.
+    let replaces_global =
+        resolver == Resolver::ResolvedLink && changes.iter().any(|change| change.after == State::Missing);
+    let reload_global =
+        || replaces_global.then(|| reload(&host, Resolver::SystemdResolved, false)).transpose();
+    reload_global()?;
+    let tested = verify::eventually(|| first_server(&host, resolver, forwarding))
+        .and_then(|()| test_resolver(at, forwarding, outside.as_ref()));
     let Err(text) = tested else { return Ok(()) };
     let result = if changes.is_empty() {
         "Nothing was changed.".into()
@@ -172,7 +247,10 @@ fn change_resolver(flags: Install, agent: AgentSettings) -> Outcome {
         KEPT.into()
     } else {
         let reverted = revert(&host, &changes);
-        reload(&host, resolver, false)
+        let has_link =
+            resolver == Resolver::ResolvedLink && host.state(link::UNIT_PATH) != Ok(State::Missing);
+        reload(&host, resolver, has_link)
+            .and_then(|_| reload_global())
             .map_or_else(|failure| format!("{reverted}\n{}", failure.text), |_| reverted.clone())
     };
     Err(Failure::new(format!("{text}\n{result}")))
@@ -195,11 +273,6 @@ fn write(host: &Host, resolver: Resolver, changes: &[Change], snippets: &[Snippe
         ToolResult::Failed(text) => Err(Failure::new(format!("{text}\n{}", revert(host, changes)))),
         ToolResult::Success | ToolResult::NotAvailable => Ok(()),
     }
-}
-
-/// Reverts changes, and returns a sentence about the result.
-fn revert(host: &Host, changes: &[Change]) -> String {
-    capitalized(&host.revert(changes).err().unwrap_or("all changes were reverted".into()))
 }
 
 /// Checks that the agent answers at the address to which queries will be sent.
@@ -240,6 +313,7 @@ fn check_former_servers(former: &[SocketAddr], name: &str) -> Result<Option<Outs
 }
 
 fn uninstall(host: &Host, dry_run: bool) -> Outcome {
+    containers::undo(host, dry_run)?;
     let (changes, resolvers) = plan::undo(host).map_err(Failure::new)?;
     if changes.is_empty() {
         report("Found no changes of `lictor dns install`.");
@@ -256,12 +330,8 @@ fn uninstall(host: &Host, dry_run: bool) -> Outcome {
     Ok(())
 }
 
-fn forwarding(
-    flags: &Install,
-    (agent_domain, agent_servers): &AgentSettings,
-    resolver: Resolver,
-) -> Result<Forwarding, Failure> {
-    let domain = flags.domain.clone().or(agent_domain.clone()).unwrap_or_else(|| "consul".into());
+fn forwarding(flags: &Install, agent: &AgentSettings, resolver: Resolver) -> Result<Forwarding, Failure> {
+    let domain = flags.domain.clone().or(agent.domain.clone()).unwrap_or_else(|| "consul".into());
     let domain = domain.trim_matches('.').to_ascii_lowercase();
     let is_label = |label: &str| {
         let known = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
@@ -292,7 +362,9 @@ fn forwarding(
     let rank = |server: &&SocketAddr| {
         is_file.then(|| (server.port() != 53, !reachable(**server).ip().is_loopback()))
     };
-    let agent_server = agent_servers.iter().min_by_key(rank).copied();
+    let reserved = agent.listeners.iter().find(|server| agent.host_port == Some(server.port().into()));
+    let reserved = reserved.filter(|_| examine::is_own_stub(resolver));
+    let agent_server = reserved.or_else(|| agent.listeners.iter().min_by_key(rank)).copied();
     let server = flags
         .server
         .or(agent_server)
@@ -342,7 +414,11 @@ async fn agent_settings(client: &Client) -> AgentSettings {
     let settings = &agent["DebugConfig"];
     let addrs = settings["DNSAddrs"].as_array().into_iter().flatten();
     let addrs = addrs.filter_map(|addr| addr.as_str()?.strip_prefix("udp://")?.parse().ok());
-    (settings["DNSDomain"].as_str().map(String::from), addrs.collect())
+    AgentSettings {
+        domain: settings["DNSDomain"].as_str().map(String::from),
+        listeners: addrs.collect(),
+        host_port: settings["DNSHostPort"].as_u64(),
+    }
 }
 
 fn resolver(flags: &Install, host: &Host) -> Result<Resolver, Failure> {
@@ -390,7 +466,7 @@ fn reload(host: &Host, resolver: Resolver, is_installed: bool) -> Result<bool, F
 /// Returns the address at which programs of this host reach the resolver.
 fn resolver_address(resolver: Resolver, forwarding: &Forwarding) -> SocketAddr {
     match resolver {
-        Resolver::SystemdResolved => (Ipv4Addr::new(127, 0, 0, 53), 53).into(),
+        Resolver::SystemdResolved | Resolver::ResolvedLink => (Ipv4Addr::new(127, 0, 0, 53), 53).into(),
         Resolver::ResolvConf(_) => forwarding.server,
         Resolver::NetworkManager | Resolver::Dnsmasq | Resolver::Unbound | Resolver::Bind => {
             (Ipv4Addr::LOCALHOST, 53).into()
@@ -425,28 +501,4 @@ fn test_resolver(
     })?;
     report(format!("Test query for {name} A at {at}: succeeded."));
     Ok(())
-}
-
-/// Prints a planned change. Of a file that does not belong to lictor, only the new lines are printed.
-fn show(change: &Change, snippets: &[Snippet]) {
-    report(format!("{} would be {}:", change.path, action(change)));
-    let State::File(file) = &change.after else { return };
-    let is_whole = matches!(change.before, State::Missing) || file.text.starts_with('#');
-    let within = snippets.iter().filter(|snippet| file.text.contains(&snippet.text));
-    let text =
-        if is_whole { file.text.clone() } else { within.map(|snippet| snippet.text.clone()).collect() };
-    text.lines().for_each(|line| report(format!("    {line}")));
-}
-
-fn action(change: &Change) -> &'static str {
-    match (&change.before, &change.after) {
-        (_, State::Missing) => "removed",
-        (State::Missing, _) => "created",
-        _ => "changed",
-    }
-}
-
-fn capitalized(text: &str) -> String {
-    let mut letters = text.chars();
-    letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }

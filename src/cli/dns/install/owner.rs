@@ -13,6 +13,8 @@ pub enum Owner {
     Dhclient,
     Dhcpcd,
     NetworkManager,
+    /// NetworkManager before 1.42.
+    OldNetworkManager,
     Openresolv,
     Resolvconf,
     /// systemd-resolved, if the file has the servers of the network links instead of its stub.
@@ -72,7 +74,7 @@ impl Owner {
         match self {
             Owner::Dhclient => Some("dhclient"),
             Owner::Dhcpcd => Some("dhcpcd"),
-            Owner::NetworkManager => Some("NetworkManager"),
+            Owner::NetworkManager | Owner::OldNetworkManager => Some("NetworkManager"),
             Owner::Openresolv => Some("openresolv"),
             Owner::Resolvconf => Some("resolvconf"),
             Owner::Resolved => Some("systemd-resolved"),

@@ -4,6 +4,7 @@
 //! Everything that lictor writes contains a marker. Therefore a second run changes nothing, and `undo` finds
 //! all earlier changes.
 
+pub mod containers;
 mod plain_file;
 
 use self::plain_file::{edited_original, is_stub, remaining_lines};
@@ -38,15 +39,9 @@ pub fn install(
         // 0.1.0 has replaced the file or the link of any owner.
         plan.restore_name_servers()?;
     }
-    for Snippet { location, text } in snippets {
-        match location {
-            Location::Own(path, comment) => plan.write_own(path, comment, &text, MODE)?,
-            Location::Private(path) => plan.write_own(path, "#", &text, 0o600)?,
-            Location::FirstServer(path) => plan.write_first_server(path, &text)?,
-            Location::Options(paths) => plan.write_options(paths, &text)?,
-            Location::End(paths) => plan.write_end(paths, &text)?,
-            Location::NameServers => plan.write_name_servers(&text)?,
-        }
+    plan.write_all(snippets)?;
+    if resolver == Resolver::ResolvedLink {
+        plan.remove_all(render(Resolver::SystemdResolved, forwarding)?)?;
     }
 
     // A resolver that this host does not ask serves others, so `resolv.conf` does not matter then.
@@ -74,17 +69,9 @@ pub fn undo(files: &dyn Files) -> Result<(Vec<Change>, Vec<Resolver>), String> {
     let mut resolvers = Vec::new();
     plan.remove_lease_server()?;
     let forwarders = RESOLVERS.into_iter().filter(|resolver| !resolver.is_direct());
-    for resolver in forwarders.chain(OWNERS.map(Resolver::ResolvConf)) {
+    for resolver in forwarders.chain([Resolver::ResolvedLink]).chain(OWNERS.map(Resolver::ResolvConf)) {
         let before = plan.effective_changes().len();
-        for snippet in render(resolver, &placeholder)? {
-            match snippet.location {
-                Location::Own(path, _) | Location::Private(path) => plan.remove_own(path)?,
-                Location::FirstServer(path) => plan.remove_first_server(path)?,
-                Location::Options(paths) => plan.remove_block(paths, "options")?,
-                Location::End(paths) => plan.remove_block(paths, "zones")?,
-                Location::NameServers => plan.restore_name_servers()?,
-            }
-        }
+        plan.remove_all(render(resolver, &placeholder)?)?;
         if plan.effective_changes().len() > before {
             resolvers.push(resolver);
         }
@@ -110,7 +97,9 @@ fn check_config(resolver: Resolver, forwarding: &Forwarding, files: &dyn Files) 
             "/etc/unbound/unbound.conf.d",
             "include-toplevel: \"/etc/unbound/unbound.conf.d/*.conf\"",
         ),
-        Resolver::Bind | Resolver::NetworkManager | Resolver::ResolvConf(_) => Ok(()),
+        Resolver::Bind | Resolver::NetworkManager | Resolver::ResolvedLink | Resolver::ResolvConf(_) => {
+            Ok(())
+        }
     }
 }
 
@@ -187,6 +176,27 @@ impl Plan<'_> {
             None => self.changes.push(Change { path: path.into(), before: self.files.state(path)?, after }),
         }
         Ok(())
+    }
+
+    fn write_all(&mut self, snippets: Vec<Snippet>) -> Result<(), String> {
+        snippets.into_iter().try_for_each(|Snippet { location, text }| match location {
+            Location::Own(path, comment) => self.write_own(path, comment, &text, MODE),
+            Location::Private(path) => self.write_own(path, "#", &text, 0o600),
+            Location::FirstServer(path) => self.write_first_server(path, &text),
+            Location::Options(paths) => self.write_options(paths, &text),
+            Location::End(paths) => self.write_end(paths, &text),
+            Location::NameServers => self.write_name_servers(&text),
+        })
+    }
+
+    fn remove_all(&mut self, snippets: Vec<Snippet>) -> Result<(), String> {
+        snippets.into_iter().try_for_each(|snippet| match snippet.location {
+            Location::Own(path, _) | Location::Private(path) => self.remove_own(path),
+            Location::FirstServer(path) => self.remove_first_server(path),
+            Location::Options(paths) => self.remove_block(paths, "options"),
+            Location::End(paths) => self.remove_block(paths, "zones"),
+            Location::NameServers => self.restore_name_servers(),
+        })
     }
 
     fn write_own(&mut self, path: &str, comment: &str, text: &str, mode: u32) -> Result<(), String> {
@@ -347,12 +357,15 @@ impl Plan<'_> {
         self.set(BACKUP_PATH, State::Missing)
     }
 
-    /// Returns `resolv.conf` and the line of lictor in it, if dhclient has written that with our hook.
+    /// Returns `resolv.conf` and the line of lictor in it, if that lacks our comment. dhclient has then written it with
+    /// our hook, or an operator has deleted the comment.
     fn lease_with_lictor(&self) -> Result<Option<(File, String)>, String> {
         let connection = Connection::parse(&self.files.read(CONNECTION_PATH)?.unwrap_or_default());
         let state = self.files.state(PATH)?;
-        let is_of_hook = !is_copy(&state) && self.files.state(DHCLIENT_HOOK)? != State::Missing;
-        let (Some(connection), State::File(file), true) = (connection, state, is_of_hook) else {
+        let original = self.files.read(BACKUP_PATH)?.map(|text| name_servers(&text));
+        let was_added = original.zip(connection).is_some_and(|(servers, own)| !servers.contains(&own.first));
+        let is_ours = !is_copy(&state) && (was_added || self.files.state(DHCLIENT_HOOK)? != State::Missing);
+        let (Some(connection), State::File(file), true) = (connection, state, is_ours) else {
             return Ok(None);
         };
         let is_first = name_servers(&file.text).first() == Some(&connection.first);

@@ -2,22 +2,15 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::owner::Owner;
-
-/// The requested forwarding.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Forwarding {
-    /// Domain without the final dot.
-    pub domain: String,
-    /// Address at which lictor answers DNS queries.
-    pub server: SocketAddr,
-    /// Reverse zones to forward, without the final dot.
-    pub reverse: Vec<String>,
-}
+pub use super::snippet::{Forwarding, Location, Snippet};
+use super::{link, owner::Owner};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resolver {
+    /// systemd-resolved with lictor as its global server. This is for hosts that cannot have the link.
     SystemdResolved,
+    /// systemd-resolved with lictor as the server of a link of its own.
+    ResolvedLink,
     Dnsmasq,
     Unbound,
     Bind,
@@ -25,30 +18,6 @@ pub enum Resolver {
     NetworkManager,
     /// Programs ask lictor directly.
     ResolvConf(Owner),
-}
-
-/// Lines of configuration, and where they belong.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Snippet {
-    pub location: Location,
-    pub text: String,
-}
-
-/// Where to write lines. The paths are Debian's and others; the first one that exists is used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Location {
-    /// A file that belongs to lictor: its path, and how a comment starts.
-    Own(&'static str, &'static str),
-    /// The end of an existing file.
-    End(&'static [&'static str]),
-    /// The `options { … }` block in an existing file.
-    Options(&'static [&'static str]),
-    /// A file that belongs to lictor, and that only root may read.
-    Private(&'static str),
-    /// Before the name servers in a file of another program.
-    FirstServer(&'static str),
-    /// Before the name servers in a copy of `/etc/resolv.conf`, which replaces that file.
-    NameServers,
 }
 
 pub const RESOLVERS: [Resolver; 6] = [
@@ -59,12 +28,15 @@ pub const RESOLVERS: [Resolver; 6] = [
     Resolver::NetworkManager,
     Resolver::ResolvConf(Owner::Operator),
 ];
+/// The device for the connection `lictor`, if NetworkManager cannot manage the loopback interface.
+const EMPTY_BRIDGE: &str =
+    "type=bridge\ninterface-name=lictor-nm\n\n[bridge]\nstp=false\n\n[ipv6]\nmethod=disabled";
 pub const DHCLIENT_HOOK: &str = "/etc/dhcp/dhclient-enter-hooks.d/lictor";
 
 impl Resolver {
     pub fn name(self) -> &'static str {
         match self {
-            Resolver::SystemdResolved => "systemd-resolved",
+            Resolver::SystemdResolved | Resolver::ResolvedLink => "systemd-resolved",
             Resolver::Dnsmasq => "dnsmasq",
             Resolver::Unbound => "unbound",
             Resolver::Bind => "bind",
@@ -90,22 +62,12 @@ impl Resolver {
 pub fn render(resolver: Resolver, forwarding: &Forwarding) -> Result<Vec<Snippet>, String> {
     match resolver {
         Resolver::SystemdResolved => Ok(systemd_resolved(forwarding)),
+        Resolver::ResolvedLink => Ok(link::for_resolved(forwarding)),
         Resolver::Dnsmasq => Ok(dnsmasq(forwarding, "/etc/dnsmasq.d/lictor.conf")),
         Resolver::NetworkManager => Ok(dnsmasq(forwarding, "/etc/NetworkManager/dnsmasq.d/lictor.conf")),
         Resolver::Unbound => Ok(unbound(forwarding)),
         Resolver::Bind => Ok(bind(forwarding)),
         Resolver::ResolvConf(owner) => resolv_conf(forwarding, owner),
-    }
-}
-
-impl Forwarding {
-    fn zones(&self) -> impl Iterator<Item = &str> {
-        [self.domain.as_str()].into_iter().chain(self.reverse.iter().map(String::as_str))
-    }
-
-    /// Returns the address and port of lictor with `separator` between them.
-    fn server_address(&self, separator: &str) -> String {
-        format!("{}{separator}{}", self.server.ip(), self.server.port())
     }
 }
 
@@ -116,8 +78,7 @@ fn lines(lines: impl IntoIterator<Item = String>) -> String {
 fn systemd_resolved(forwarding: &Forwarding) -> Vec<Snippet> {
     let domains: Vec<String> = forwarding.zones().map(|zone| format!("~{zone}")).collect();
     let route = lines([
-        "# Only queries for these domains go to lictor. All others go to the servers of the network links."
-            .into(),
+        "# Queries for these domains go only to lictor.".into(),
         "[Resolve]".into(),
         format!("DNS={}", forwarding.server),
         format!("Domains={}", domains.join(" ")),
@@ -220,7 +181,7 @@ fn resolv_conf(forwarding: &Forwarding, owner: Owner) -> Result<Vec<Snippet>, St
         Owner::Dhclient => vec![dhclient_hook(server.ip()), line(Location::NameServers)],
         // dhcpcd reads its head only with the next lease.
         Owner::Dhcpcd => vec![head, line(Location::FirstServer("/etc/resolv.conf"))],
-        Owner::NetworkManager => vec![loopback_profile(server.ip())],
+        Owner::NetworkManager | Owner::OldNetworkManager => vec![profile(server.ip(), owner)],
         Owner::Openresolv => vec![head],
         // `resolvconf -a` would not survive a reboot, and would hide the servers after a loopback address.
         Owner::Resolvconf => vec![line(Location::FirstServer("/etc/resolvconf/resolv.conf.d/head"))],
@@ -242,17 +203,20 @@ fn dhclient_hook(ip: IpAddr) -> Snippet {
 }
 
 /// NetworkManager merges the name servers of its connections by their priority. A global one would hide all others.
-fn loopback_profile(ip: IpAddr) -> Snippet {
+fn profile(ip: IpAddr, owner: Owner) -> Snippet {
     let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
+    let (device, method) = match owner {
+        Owner::OldNetworkManager => (EMPTY_BRIDGE, "manual\naddress1=169.254.86.54/32"),
+        _ => ("type=loopback\ninterface-name=lo", "auto"),
+    };
     let text = format!(
         "[connection]
 id=lictor
 uuid=6c696374-6f72-4000-8000-6c6f6f706261
-type=loopback
-interface-name=lo
+{device}
 
 [{family}]
-method=auto
+method={method}
 dns={ip}
 dns-priority=1
 "

@@ -21,6 +21,7 @@ use nix::{
 
 use super::{
     files::{Change, File, Files, State},
+    link,
     owner::Owner,
     render::{Resolver, Snippet},
 };
@@ -52,6 +53,31 @@ impl Host {
     /// Returns whether the root directory is `/`, so that the changes affect the running system.
     pub fn is_running_system(&self) -> bool {
         self.root == Path::new("/")
+    }
+
+    /// Chooses among the ways to configure a resolver, by what the running system supports.
+    pub fn refine(&self, resolver: Resolver) -> Resolver {
+        match resolver {
+            _ if !self.is_running_system() => resolver,
+            Resolver::SystemdResolved
+                if self.can_create_link() && output(&["resolvectl", "dns"]).is_some() =>
+            {
+                Resolver::ResolvedLink
+            }
+            Resolver::ResolvConf(Owner::NetworkManager)
+                if version("nmcli").is_some_and(|found| found < (1, 42)) =>
+            {
+                Resolver::ResolvConf(Owner::OldNetworkManager)
+            }
+            _ => resolver,
+        }
+    }
+
+    /// Returns whether a unit could create the link `lictor`. It is tried in a namespace that ends at once.
+    pub fn can_create_link(&self) -> bool {
+        self.is_running_system()
+            && Path::new("/run/systemd/system").is_dir()
+            && output(&["unshare", "--net", "ip", "link", "add", "type", "veth"]).is_some()
     }
 
     /// Makes all changes. If one fails, the previous ones are reverted.
@@ -87,9 +113,10 @@ impl Host {
     pub fn check(&self, resolver: Resolver, snippets: &[Snippet]) -> ToolResult {
         let path = |path: &str| self.full_path(path).display().to_string();
         match resolver {
-            Resolver::SystemdResolved | Resolver::NetworkManager | Resolver::ResolvConf(_) => {
-                ToolResult::NotAvailable
-            }
+            Resolver::SystemdResolved
+            | Resolver::ResolvedLink
+            | Resolver::NetworkManager
+            | Resolver::ResolvConf(_) => ToolResult::NotAvailable,
             Resolver::Dnsmasq => run(
                 "dnsmasq",
                 &["--test", &format!("--conf-file={}", path("/etc/dnsmasq.d/lictor.conf"))],
@@ -203,18 +230,21 @@ impl Files for Host {
 /// says whether that has the lines of lictor now.
 pub fn reload_commands(resolver: Resolver, is_installed: bool) -> &'static [&'static [&'static str]] {
     const RELOAD_PROFILES: &[&str] = &["nmcli", "connection", "reload"];
+    const RELOAD_UNITS: &[&str] = &["systemctl", "daemon-reload"];
     match resolver {
         Resolver::SystemdResolved | Resolver::ResolvConf(Owner::Resolved) => {
             &[&["systemctl", "restart", "systemd-resolved"]]
         }
+        Resolver::ResolvedLink if is_installed => &[RELOAD_UNITS, &["systemctl", "restart", link::UNIT]],
+        Resolver::ResolvedLink => &[&["systemctl", "stop", link::UNIT_PATTERN], RELOAD_UNITS],
         Resolver::Dnsmasq => &[&["systemctl", "restart", "dnsmasq"]],
         Resolver::Unbound => &[&["unbound-control", "reload"]],
         Resolver::Bind => &[&["rndc", "reconfig"]],
         Resolver::NetworkManager => &[&["nmcli", "general", "reload", "dns-full"]],
-        Resolver::ResolvConf(Owner::NetworkManager) if is_installed => {
+        Resolver::ResolvConf(Owner::NetworkManager | Owner::OldNetworkManager) if is_installed => {
             &[RELOAD_PROFILES, &["nmcli", "connection", "up", "lictor"]]
         }
-        Resolver::ResolvConf(Owner::NetworkManager) => &[RELOAD_PROFILES],
+        Resolver::ResolvConf(Owner::NetworkManager | Owner::OldNetworkManager) => &[RELOAD_PROFILES],
         Resolver::ResolvConf(Owner::Resolvconf | Owner::Openresolv) => &[&["resolvconf", "-u"]],
         Resolver::ResolvConf(Owner::Operator | Owner::Dhclient | Owner::Dhcpcd | Owner::Unknown) => &[],
     }
@@ -278,14 +308,31 @@ fn temporary_path(path: &Path) -> PathBuf {
     path.with_file_name(format!(".{name}.lictor-new"))
 }
 
-/// Runs a program and kills it after `limit`.
+/// Returns what a command prints. `None` if it is missing or fails.
+pub fn output(words: &[&str]) -> Option<String> {
+    capture(words[0], &words[1..], "", LIMIT).ok()
+}
+
+/// Returns the first two numbers of a program's version.
+pub fn version(program: &str) -> Option<(u32, u32)> {
+    let text = output(&[program, "--version"])?;
+    let mut numbers =
+        text.split(|letter: char| !letter.is_ascii_digit()).filter_map(|word| word.parse().ok());
+    numbers.next().zip(numbers.next())
+}
+
 fn run(program: &str, arguments: &[&str], input: &str, limit: Duration) -> ToolResult {
+    capture(program, arguments, input, limit).err().unwrap_or(ToolResult::Success)
+}
+
+/// Runs a program, and returns its standard output. It is killed after `limit`.
+fn capture(program: &str, arguments: &[&str], input: &str, limit: Duration) -> Result<String, ToolResult> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = match command.process_group(0).spawn() {
         Ok(child) => child,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return ToolResult::NotAvailable,
-        Err(error) => return ToolResult::Failed(format!("{program}: {error}")),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(ToolResult::NotAvailable),
+        Err(error) => return Err(ToolResult::Failed(format!("{program}: {error}"))),
     };
     let group = i32::try_from(child.id()).map(Pid::from_raw);
     let (done, ended) = mpsc::channel();
@@ -297,8 +344,10 @@ fn run(program: &str, arguments: &[&str], input: &str, limit: Duration) -> ToolR
         // The receiver is gone if the timeout has expired.
         drop(done.send(child.wait_with_output()));
     });
-    match ended.recv_timeout(limit) {
-        Ok(Ok(output)) if output.status.success() => ToolResult::Success,
+    Err(match ended.recv_timeout(limit) {
+        Ok(Ok(output)) if output.status.success() => {
+            return Ok(String::from_utf8_lossy(&output.stdout).into());
+        }
         Ok(Ok(output)) => {
             let text = [output.stdout, output.stderr].concat();
             ToolResult::Failed(format!("{program} reports: {}", String::from_utf8_lossy(&text).trim()))
@@ -309,7 +358,7 @@ fn run(program: &str, arguments: &[&str], input: &str, limit: Duration) -> ToolR
             let _ignored = group.map(|group| killpg(group, Signal::SIGKILL));
             ToolResult::Failed(format!("{program} did not end within {} s and was killed", limit.as_secs()))
         }
-    }
+    })
 }
 
 #[cfg(test)]

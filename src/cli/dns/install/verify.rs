@@ -8,13 +8,14 @@ use std::{
 
 use lictor_io::net::unspecified_address;
 
-const REPLY_WAIT: Duration = Duration::from_secs(2);
+/// Time limit of a test query. The C library waits as long.
+const REPLY_WAIT: Duration = Duration::from_secs(5);
 /// Number of attempts. A restarted resolver may need a moment.
 const TRIES: usize = 10;
 /// Number of attempts for an outside name after a change. The agent needs a second to notice its new recursors.
 const OUTSIDE_TRIES: usize = 30;
 /// Number of attempts without a response after which no further one is made.
-const TIMEOUTS_MAX: usize = 4;
+const TIMEOUTS_MAX: usize = 2;
 const BETWEEN_TRIES: Duration = Duration::from_millis(300);
 const A: u16 = 1;
 const SOA: u16 = 6;
@@ -62,6 +63,11 @@ impl OutsideName {
 
 fn new_subdomain(name: &str) -> String {
     format!("lictor-test-{:08x}.{name}", fastrand::u32(..))
+}
+
+/// Returns whether a server has the SOA record of a zone at the first attempt.
+pub fn has_zone(server: SocketAddr, zone: &str) -> bool {
+    query(server, zone, SOA, false).is_ok()
 }
 
 /// Queries the SOA record of a zone, with several attempts.

@@ -127,6 +127,7 @@ fn edits_of_the_operator_outlast_another_install_and_undo() {
     let resolver = Resolver::ResolvConf(Owner::Operator);
     for (original, from, to, expected) in [
         ("nameserver 10.0.0.1\n", "10.0.0.1", "10.0.0.2\nsearch lan", "nameserver 10.0.0.2\nsearch lan\n"),
+        ("nameserver 10.0.0.1\n", &format!("# {MARKER}; {UNDO}\n"), "", "nameserver 10.0.0.1\n"),
         ("nameserver 10.0.0.1\n", "127.0.0.1", "10.0.0.2", "nameserver 10.0.0.2\nnameserver 10.0.0.1\n"),
         (
             "options rotate\r\nnameserver 10.0.0.1",

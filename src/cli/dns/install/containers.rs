@@ -1,0 +1,117 @@
+//! `lictor dns install -containers`: makes the agent the name server of the containers of Docker and podman.
+
+use std::net::SocketAddr;
+
+use super::{
+    describe::{action, revert, show},
+    files::{Change, Files},
+    link,
+    plan::containers::{self as plan, AGENT_PATH, DOCKER_PATH},
+    system::{Host, ToolResult, output, version},
+    verify,
+};
+use crate::{
+    failure::{Failure, Outcome},
+    output::{print_error, report},
+};
+use lictor_agent::{host::resolv_conf::CONNECTION_PATH, sockets::port_conflict};
+use lictor_dns::LINK_ADDRESS;
+
+const RESTART_DOCKER: &str = "Docker reads its file only at a start, which stops its containers unless it has live-restore. When that suits you, run `sudo systemctl restart docker`.";
+
+pub fn install(host: &Host, domain: &str, applies: bool) -> Outcome {
+    let has_docker = output(&["dockerd", "--version"]).is_some();
+    let podman = version("podman");
+    check(host, has_docker || podman.is_some()).map_err(Failure::new)?;
+    let address = SocketAddr::from((LINK_ADDRESS, 53));
+    let listener =
+        plan::listener(host, port_conflict::holders("UDP", address).is_empty()).map_err(Failure::new)?;
+    let engines = plan::engines(host, has_docker, podman.is_some()).map_err(Failure::new)?;
+    report(
+        "With this setting, every container of this host can read all names of the catalog, without a token.",
+    );
+    if podman.is_some_and(|version| version < (4, 4)) {
+        print_error(
+            "Warning: before podman 4.4, containers in a network of your own then no longer find each other by their names.",
+        );
+    }
+    if !applies {
+        listener.iter().chain(&engines).for_each(|change| show(change, &[]));
+        report("Nothing was changed. Run the command with -apply to make the changes.");
+        return Ok(());
+    }
+
+    // The engines get the address only once it works.
+    apply(host, &listener)?;
+    let tested = activate(host, &listener).and_then(|()| verify::query_soa(address, domain));
+    if let Err(problem) = tested {
+        let reverted = revert(host, &listener);
+        let _is_as_before = activate(host, &listener);
+        return Err(Failure::new(format!(
+            "Test query for {domain} SOA at {address} failed: {problem}\n{reverted}"
+        )));
+    }
+    apply(host, &engines)?;
+    report(format!("New containers ask {LINK_ADDRESS}. A firewall must let them reach port 53 there."));
+    Ok(())
+}
+
+pub fn undo(host: &Host, dry_run: bool) -> Outcome {
+    let changes = plan::undo(host).map_err(Failure::new)?;
+    if dry_run {
+        changes.iter().for_each(|change| report(format!("{} would be {}.", change.path, action(change))));
+    } else if !changes.is_empty() {
+        apply(host, &changes)?;
+        print_error(format_args!(
+            "Containers that still ask {LINK_ADDRESS} resolve no names until you restart them."
+        ));
+        if host.is_running_system() {
+            activate(host, &changes).map_err(Failure::new)?;
+        }
+    }
+    Ok(())
+}
+
+fn check(host: &Host, has_engine: bool) -> Result<(), String> {
+    let docker_unit = output(&["systemctl", "show", "--property=ExecStart", "docker"]).unwrap_or_default();
+    let obstacle = if !has_engine {
+        "found neither dockerd nor podman"
+    } else if !host.can_create_link() {
+        "this needs root, systemd, and the right to create a network link with `ip`"
+    } else if host.read(CONNECTION_PATH)?.is_none() {
+        "this host does not ask lictor yet; run `lictor dns install -apply` first"
+    } else if docker_unit.contains("--dns ") || docker_unit.contains("--dns=") {
+        "docker.service has the flag --dns, so Docker would not start with that key in its file; remove the flag"
+    } else {
+        return Ok(());
+    };
+    Err(format!("-containers: {obstacle}"))
+}
+
+fn apply(host: &Host, changes: &[Change]) -> Outcome {
+    host.apply(changes).map_err(Failure::new)?;
+    changes.iter().for_each(|change| report(format!("{}: {}.", change.path, action(change))));
+    if changes.iter().any(|change| change.path == DOCKER_PATH) {
+        report(RESTART_DOCKER);
+    }
+    Ok(())
+}
+
+/// Brings the link and the agent into the state of their files.
+fn activate(host: &Host, changes: &[Change]) -> Result<(), String> {
+    let systemctl = |words: &[&str]| match host.reload(&[&["systemctl"], words].concat()) {
+        ToolResult::Failed(text) => Err(text),
+        ToolResult::Success | ToolResult::NotAvailable => Ok(()),
+    };
+    if host.read(link::UNIT_PATH)?.is_some() {
+        systemctl(&["daemon-reload"])?;
+        systemctl(&["start", link::UNIT])?;
+    } else {
+        systemctl(&["stop", link::UNIT_PATTERN])?;
+        systemctl(&["daemon-reload"])?;
+    }
+    if changes.iter().any(|change| change.path == AGENT_PATH) {
+        systemctl(&["try-restart", "lictor.service"])?;
+    }
+    Ok(())
+}
