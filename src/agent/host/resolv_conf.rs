@@ -127,9 +127,16 @@ impl HostRecursors {
     pub async fn watch(self: Arc<Self>, supervisor: Supervisor) {
         let reads = supervisor.job(Code::ResolvConfUnreadable);
         let connected = supervisor.job(Code::ResolverDisconnected);
+        let start = tokio::time::Instant::now();
         loop {
             let has_port = self.port_53().is_some() || self.settings.load().host.port.is_some();
-            next_round(if has_port { READ_INTERVAL } else { CHECK_INTERVAL }).await;
+            // `lictor init` connects the host right after the start.
+            next_round(if has_port || start.elapsed() < 2 * CHECK_INTERVAL {
+                READ_INTERVAL
+            } else {
+                CHECK_INTERVAL
+            })
+            .await;
             let recursors = self.clone();
             // The task fails only if the agent stops.
             let fault = spawn_blocking(move || recursors.read()).await.unwrap_or(Ok(None));

@@ -135,8 +135,10 @@ impl Lab {
     fn connect(&self, name: &'static str, kind: Kind, number: u8) -> Host<'_> {
         let host = Host { lab: self, name, kind, number, container: None };
         fs::create_dir(host.folder()).unwrap();
+        // dhcpcd needs that setting, and a container cannot change it.
         shell(&format!(
             "ip netns add host{number}
+             ip netns exec host{number} sh -c 'echo 1 >/proc/sys/net/ipv4/conf/default/promote_secondaries'
              ip link add port{number} type veth peer name eth0 address {} netns host{number}
              ip link set port{number} master hub up",
             mac(number)

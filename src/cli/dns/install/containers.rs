@@ -23,9 +23,8 @@ pub fn install(host: &Host, domain: &str, applies: bool) -> Outcome {
     let has_docker = output(&["dockerd", "--version"]).is_some();
     let podman = version("podman");
     check(host, has_docker || podman.is_some()).map_err(Failure::new)?;
-    let address = SocketAddr::from((LINK_ADDRESS, 53));
-    let listener =
-        plan::listener(host, port_conflict::holders("UDP", address).is_empty()).map_err(Failure::new)?;
+    let mut changes = plan::link(host).map_err(Failure::new)?;
+    let listener = plan::listener(host).map_err(Failure::new)?;
     let engines = plan::engines(host, has_docker, podman.is_some()).map_err(Failure::new)?;
     report(
         "With this setting, every container of this host can read all names of the catalog, without a token.",
@@ -36,27 +35,50 @@ pub fn install(host: &Host, domain: &str, applies: bool) -> Outcome {
         );
     }
     if !applies {
-        listener.iter().chain(&engines).for_each(|change| show(change, &[]));
+        changes.iter().chain(&listener).chain(&engines).for_each(|change| show(change, &[]));
         report("Nothing was changed. Run the command with -apply to make the changes.");
         return Ok(());
     }
 
     // The engines get the address only once it works.
-    apply(host, &listener)?;
-    let tested = activate(host, &listener).and_then(|()| verify::query_soa(address, domain));
-    if let Err(problem) = tested {
-        let reverted = revert(host, &listener);
-        let _is_as_before = activate(host, &listener);
-        return Err(Failure::new(format!(
-            "Test query for {domain} SOA at {address} failed: {problem}\n{reverted}"
-        )));
+    apply(host, &changes)?;
+    if let Err(failure) = open_port(host, domain, listener, &mut changes) {
+        let reverted = revert(host, &changes);
+        let _is_as_before = activate(host, &changes);
+        return Err(Failure::new(format!("{}\n{reverted}", failure.text)));
     }
     apply(host, &engines)?;
     report(format!("New containers ask {LINK_ADDRESS}. A firewall must let them reach port 53 there."));
     Ok(())
 }
 
-pub fn undo(host: &Host, dry_run: bool) -> Outcome {
+/// Creates the link, and lets the agent listen there unless the resolver of the host does. Adds that to `changes`.
+fn open_port(host: &Host, domain: &str, listener: Vec<Change>, changes: &mut Vec<Change>) -> Outcome {
+    activate(host, changes).map_err(Failure::new)?;
+    if !changes.is_empty() {
+        // These may take each address of the host, and would fail to do that at their next start.
+        systemctl(host, &["try-restart", "dnsmasq.*", "named.*"]).map_err(Failure::new)?;
+    }
+    let address = SocketAddr::from((LINK_ADDRESS, 53));
+    let holders = port_conflict::holders("UDP", address);
+    if holders.is_empty() {
+        apply(host, &listener)?;
+        changes.extend(listener);
+        activate(host, changes).map_err(Failure::new)?;
+    }
+    verify::query_soa(address, domain).map_err(|problem| {
+        let advice = holders.first().map(|holder| {
+            format!(" {holder} has that port; let it answer there, or bind only other addresses.")
+        });
+        Failure::new(format!(
+            "Test query for {domain} SOA at {address} failed: {problem}.{}",
+            advice.unwrap_or_default()
+        ))
+    })
+}
+
+/// Takes the changes back. The agent keeps its listener unless `restarts_agent` is set.
+pub fn undo(host: &Host, dry_run: bool, restarts_agent: bool) -> Outcome {
     let changes = plan::undo(host).map_err(Failure::new)?;
     if dry_run {
         changes.iter().for_each(|change| report(format!("{} would be {}.", change.path, action(change))));
@@ -66,7 +88,7 @@ pub fn undo(host: &Host, dry_run: bool) -> Outcome {
             "Containers that still ask {LINK_ADDRESS} resolve no names until you restart them."
         ));
         if host.is_running_system() {
-            activate(host, &changes).map_err(Failure::new)?;
+            activate(host, if restarts_agent { &changes } else { &[] }).map_err(Failure::new)?;
         }
     }
     Ok(())
@@ -99,19 +121,22 @@ fn apply(host: &Host, changes: &[Change]) -> Outcome {
 
 /// Brings the link and the agent into the state of their files.
 fn activate(host: &Host, changes: &[Change]) -> Result<(), String> {
-    let systemctl = |words: &[&str]| match host.reload(&[&["systemctl"], words].concat()) {
-        ToolResult::Failed(text) => Err(text),
-        ToolResult::Success | ToolResult::NotAvailable => Ok(()),
-    };
     if host.read(link::UNIT_PATH)?.is_some() {
-        systemctl(&["daemon-reload"])?;
-        systemctl(&["start", link::UNIT])?;
+        systemctl(host, &["daemon-reload"])?;
+        systemctl(host, &["start", link::UNIT])?;
     } else {
-        systemctl(&["stop", link::UNIT_PATTERN])?;
-        systemctl(&["daemon-reload"])?;
+        systemctl(host, &["stop", link::UNIT_PATTERN])?;
+        systemctl(host, &["daemon-reload"])?;
     }
     if changes.iter().any(|change| change.path == AGENT_PATH) {
-        systemctl(&["try-restart", "lictor.service"])?;
+        systemctl(host, &["try-restart", "lictor.service"])?;
     }
     Ok(())
+}
+
+fn systemctl(host: &Host, words: &[&str]) -> Result<(), String> {
+    match host.reload(&[&["systemctl"], words].concat()) {
+        ToolResult::Failed(text) => Err(text),
+        ToolResult::Success | ToolResult::NotAvailable => Ok(()),
+    }
 }

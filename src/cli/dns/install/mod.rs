@@ -126,7 +126,7 @@ pub async fn install(client: Client, flags: Install) -> Outcome {
     let agent = if needs_agent { agent_settings(&client).await } else { AgentSettings::default() };
     let host = Host::new(flags.root.clone());
     match (flags.undo, flags.containers) {
-        (true, true) => containers::undo(&host, flags.dry_run),
+        (true, true) => containers::undo(&host, flags.dry_run, true),
         (true, false) => uninstall(&host, flags.dry_run),
         (false, true) => {
             let domain = flags.domain.or(agent.domain).unwrap_or_else(|| "consul".into());
@@ -313,7 +313,8 @@ fn check_former_servers(former: &[SocketAddr], name: &str) -> Result<Option<Outs
 }
 
 fn uninstall(host: &Host, dry_run: bool) -> Outcome {
-    containers::undo(host, dry_run)?;
+    // `lictor reset` still needs the agent, and its listener is useless without the link.
+    containers::undo(host, dry_run, false)?;
     let (changes, resolvers) = plan::undo(host).map_err(Failure::new)?;
     if changes.is_empty() {
         report("Found no changes of `lictor dns install`.");

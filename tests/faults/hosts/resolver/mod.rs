@@ -238,5 +238,22 @@ fn init_and_status_test_the_way_that_programs_take() {
         let _repaired = lab.name_server(PUBLIC, "192.0.2.9");
         on_all([oak, ash], |host| drop(host.sh("lictor init; getent hosts oak.node.consul").success()));
         oak.wait_for("lictor status", "healthy");
+
+        // A host with containers leaves, and returns behind a dnsmasq that binds each of its addresses.
+        let reset = ash.sh("lictor dns install -containers -apply; lictor reset -yes");
+        assert!(reset.is_success() && !reset.text().contains("has not confirmed"), "{reset:?}");
+        ash.sh(&format!(
+            "printf 'bind-interfaces\\nserver={COMPANY}\\n' >>/etc/dnsmasq.conf; echo nameserver 127.0.0.1 >/etc/resolv.conf
+             systemctl start dnsmasq; lictor init '{}'; lictor dns install -containers -apply; systemctl restart dnsmasq",
+            invite(oak, "")
+        ))
+        .success();
+        write(
+            oak,
+            "PUT",
+            "catalog/register",
+            &json!({"Node": "db", "Address": "db.example.com", "Service": {"Service": "db"}}),
+        );
+        ash.wait_for("getent ahostsv4 db.service.consul", "192.0.2.9");
     });
 }

@@ -13,14 +13,18 @@ pub const AGENT_PATH: &str = "/etc/lictor.d/containers-dns.hcl";
 pub const DOCKER_PATH: &str = "/etc/docker/daemon.json";
 const PODMAN_PATH: &str = "/etc/containers/containers.conf.d/lictor.conf";
 
-/// Returns the changes after which the agent answers at the address of the link. Another resolver may have that port.
-pub fn listener(files: &dyn Files, is_port_free: bool) -> Result<Vec<Change>, String> {
+/// Returns the changes that create the link.
+pub fn link(files: &dyn Files) -> Result<Vec<Change>, String> {
     let mut plan = Plan { files, changes: Vec::new() };
     plan.write_all(link::unit())?;
-    if is_port_free {
-        let text = format!("lictor {{\n  dns {{\n    listen = [\"{LINK_ADDRESS}:53\"]\n  }}\n}}\n");
-        plan.write_own(AGENT_PATH, "#", &text, MODE)?;
-    }
+    Ok(plan.effective_changes())
+}
+
+/// Returns the changes after which the agent answers at the address of the link.
+pub fn listener(files: &dyn Files) -> Result<Vec<Change>, String> {
+    let mut plan = Plan { files, changes: Vec::new() };
+    let text = format!("lictor {{\n  dns {{\n    listen = [\"{LINK_ADDRESS}:53\"]\n  }}\n}}\n");
+    plan.write_own(AGENT_PATH, "#", &text, MODE)?;
     Ok(plan.effective_changes())
 }
 
