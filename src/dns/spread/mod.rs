@@ -20,7 +20,7 @@ use crate::{
 
 pub use wish::has_preferences;
 
-/// The address records at the end of an answer section. Only CNAMEs precede them.
+/// The address records at the end of an answer section. Only aliases precede them.
 #[derive(Default)]
 struct Addresses {
     /// Their name in wire form, including the root.
@@ -31,6 +31,7 @@ struct Addresses {
     opt: Option<Range<usize>>,
 }
 
+const DNAME: u16 = 39;
 const IS_SPREAD: &str = "the resolver of this host gets the first of these addresses, and only those others that glibc would not sort before it";
 const HAS_FAVORITE: &str = "glibc sorts these addresses, so all programs of this host would use the same instance; to spread them, set lictor.dns.spread = true, or lictor-spread for this service";
 const NEEDS_PORT: &str = "glibc sorts these addresses, so all programs of this host would use the same instance; lictor.dns.spread changes that only if the resolver of this host asks lictor.dns.host_port";
@@ -85,7 +86,7 @@ impl Addresses {
         let mut found = Addresses::default();
         for (section, at, record) in records(response) {
             match (section, record.kind) {
-                (0, kind::CNAME) if found.records.is_empty() => found.aliases += 1,
+                (0, kind::CNAME | DNAME) if found.records.is_empty() => found.aliases += 1,
                 (0, kind) if kind == qtype => {
                     if found.records.is_empty() {
                         found.owner = name_at(response, at)?;
