@@ -160,6 +160,11 @@ pub fn value_text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), String::from)
 }
 
+/// Does the same for a value that must not begin another line.
+pub fn value_line(value: &Value) -> String {
+    escape_cells(&value_text(value))
+}
+
 /// Prints a JSON response of the API.
 pub fn print_json(body: &[u8]) -> Outcome {
     print_exact(reformat(&String::from_utf8_lossy(body), Some("    ")))

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::identities::{node_identity, service_identity, template_with_name, templated_policy};
-use crate::output::value_text;
+use crate::output::{value_line, value_text};
 
 /// Returns the lines after the simple fields of a token.
 pub fn rows(token: &Value) -> Vec<String> {
@@ -59,7 +59,7 @@ pub fn rows(token: &Value) -> Vec<String> {
 
 /// Returns the first lines for a policy or a role.
 fn head_rows(title: &str, object: &Value) -> [String; 3] {
-    let field = |key: &str| format!("\t\t{key}: {}", value_text(&object[key]));
+    let field = |key: &str| format!("\t\t{key}: {}", value_line(&object[key]));
     [format!("\t{title}"), field("ID"), field("Description")]
 }
 

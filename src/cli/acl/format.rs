@@ -12,7 +12,7 @@ use super::{
 use crate::{
     client::Response,
     failure::Outcome,
-    output::{OutputFormat, print, reformat, value_text},
+    output::{OutputFormat, print, reformat, value_line, value_text},
 };
 
 /// The flags of commands that print objects.
@@ -70,7 +70,7 @@ impl Format {
         }
         let lines = objects.iter().flat_map(|object| {
             let rows = rows(kind, object, self.meta, true).into_iter().map(|row| format!("{INDENT}{row}"));
-            [format!("{}:", value_text(&object[title_key(kind)]))].into_iter().chain(rows)
+            [format!("{}:", value_line(&object[title_key(kind)]))].into_iter().chain(rows)
         });
         print(lines.collect::<Vec<_>>().join("\n") + "\n")
     }
@@ -151,7 +151,7 @@ fn link_rows(object: &Value) -> Vec<String> {
 }
 
 fn texts(object: &Value, width: usize, keys: &[&str]) -> Vec<String> {
-    let text = |value: &Value| if value.is_null() { String::new() } else { value_text(value) };
+    let text = |value: &Value| if value.is_null() { String::new() } else { value_line(value) };
     keys.iter().map(|key| row(key, &text(&object[*key]), width)).collect()
 }
 

@@ -14,6 +14,7 @@ use lictor_dns::{
     Condition, ConditionStatus, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation,
     ResponseRecord,
 };
+use lictor_io::telemetry::escape_controls;
 
 #[derive(Args)]
 pub struct Explain {
@@ -99,10 +100,13 @@ fn text(explanation: &Explanation) -> String {
     let flags = response.flags.iter().map(|flag| format!(" {flag}")).collect::<String>();
     let mut parts = vec![format!(
         "{} (type {}) means {}.\n{status}{flags}, from {}",
-        explanation.name, explanation.record_type, explanation.meaning, explanation.source
+        explanation.name,
+        explanation.record_type,
+        escape_controls(&explanation.meaning),
+        explanation.source
     )];
     for error in &response.extended_errors {
-        parts[0] += &format!("\nextended error {}: {}", error.code, error.text);
+        parts[0] += &format!("\nextended error {}: {}", error.code, escape_controls(&error.text));
     }
     let record = |record: &ResponseRecord| {
         format!("{}\t{}\t{}\t{}", record.name, record.ttl_secs, record.record_type, record.data)
@@ -111,7 +115,11 @@ fn text(explanation: &Explanation) -> String {
     let records: Vec<String> = sections.into_iter().flatten().map(record).collect();
     parts.extend((!records.is_empty()).then(|| table(&records)));
     if !explanation.steps.is_empty() {
-        let steps = explanation.steps.iter().enumerate().map(|(at, step)| format!("\n{}. {step}", at + 1));
+        let steps = explanation
+            .steps
+            .iter()
+            .enumerate()
+            .map(|(at, step)| format!("\n{}. {}", at + 1, escape_controls(step)));
         parts.push(format!("Traffic rules:{}", steps.collect::<String>()));
     }
     if !instances.is_empty() {
@@ -133,7 +141,8 @@ fn text(explanation: &Explanation) -> String {
         [] => None,
         names => Some(format!("Did you mean {}?", names.join(" or "))),
     };
-    let hints: Vec<String> = notes.chain(suggestions).collect();
+    let hints: Vec<String> =
+        notes.chain(suggestions).map(|hint| escape_controls(&hint).to_string()).collect();
     parts.extend((!hints.is_empty()).then(|| hints.join("\n")));
     parts.extend(explanation.connection.as_ref().map(connection_text));
     parts.join("\n\n")
