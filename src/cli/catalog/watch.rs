@@ -115,6 +115,7 @@ impl<'a> Changes<'a> {
                     self.failures = self.failures.saturating_add(1);
                     report(&error, self.failures, pause);
                     tokio::time::sleep(pause).await;
+                    self.client.renew_host_token();
                     continue;
                 }
             };

@@ -126,6 +126,8 @@ pub struct Client {
     administrator: Option<HeaderValue>,
     /// Whether `token` is that of this host, because the user has chosen none.
     has_host_token: bool,
+    /// Replaces that token in a command that runs for long.
+    renewed_token: RefCell<Option<HeaderValue>>,
     /// Whether `token` is `admin.token`, because the user has chosen none. Responses about tokens then lack its secret.
     has_admin_token: bool,
     /// The agent of this host, if `lictor init` has set it up. No other process at its port gets a token.
@@ -310,6 +312,12 @@ impl Client {
         self
     }
 
+    /// Reads the token of the host again, if this client uses it. A rotation may have replaced it.
+    pub fn renew_host_token(&self) {
+        let found = self.has_host_token.then(Layout::find).flatten();
+        self.renewed_token.replace(found.and_then(|(layout, _)| layout.token(HOST_TOKEN)?.parse().ok()));
+    }
+
     /// Sends another token from now on, and returns the former one.
     pub fn replace_token(&mut self, token: &str) -> String {
         let former = self.token().to_string();
@@ -380,6 +388,7 @@ impl Client {
             has_admin_token: false,
             own_agent: None,
             idle: RefCell::default(),
+            renewed_token: RefCell::default(),
             omits_hidden_warning: Cell::new(false),
             advice: "start one with `lictor agent -dev` or `sudo lictor init`, or set the address of another with -http-addr",
             standby: None,
@@ -419,6 +428,7 @@ impl Client {
             has_admin_token: false,
             own_agent: None,
             idle: RefCell::default(),
+            renewed_token: RefCell::default(),
             // The warning would be on the standard error of the agent.
             omits_hidden_warning: Cell::new(true),
             advice: "check its listeners",
@@ -559,7 +569,9 @@ impl Client {
         *message.uri_mut() = self.uri(request)?;
         let headers = message.headers_mut();
         headers.insert(HOST, self.host.clone());
-        self.token.iter().for_each(|token| drop(headers.insert("x-consul-token", token.clone())));
+        if let Some(token) = self.renewed_token.borrow().as_ref().or(self.token.as_ref()) {
+            headers.insert("x-consul-token", token.clone());
+        }
         self.authorization.iter().for_each(|value| drop(headers.insert("authorization", value.clone())));
         let idle = self.idle.borrow_mut().pop();
         if let Some(mut connection) = idle {
