@@ -13,7 +13,7 @@ use lictor_gossip::Status;
 const FAILED_TIME: Duration = Duration::from_secs(60 * 60);
 /// Time after which the leader removes an ephemeral host that has left. A running host refutes a false leave before that.
 const LEFT_TIME: Duration = Duration::from_secs(15);
-/// Removals of failed hosts pause while at least `MANY` hosts have failed, and more than `MANY_PERCENT` of all hosts.
+/// Removals of failed hosts pause while at least `MANY` hosts, and more than `MANY_PERCENT` of all, have failed within one hour.
 const MANY: usize = 3;
 const MANY_PERCENT: usize = 30;
 
@@ -28,16 +28,29 @@ pub struct Sighting {
 
 /// The ephemeral hosts that are not alive, by accessor ID. Each has whether it has left rather than failed, and since when.
 #[derive(Default)]
-pub struct Absences(BTreeMap<Uuid, (bool, Instant)>);
+pub struct Absences {
+    absent: BTreeMap<Uuid, (bool, Instant)>,
+    /// Since when each failed host, ephemeral or not, has been failed.
+    failed: BTreeMap<Uuid, Instant>,
+}
 
 impl Absences {
     /// Records the current state of all hosts of a datacenter. Returns the accessor IDs of those that must be removed.
     pub fn follow(&mut self, hosts: &[Sighting], now: Instant) -> Vec<Uuid> {
         // If many hosts fail together, the network is probably broken. Their timers start again after that.
-        let failed = hosts.iter().filter(|host| host.status == Some(Status::Failed)).count();
+        let failed = hosts.iter().filter(|host| host.status == Some(Status::Failed));
+        self.failed =
+            failed.map(|host| (host.accessor, *self.failed.get(&host.accessor).unwrap_or(&now))).collect();
+        let mut times = Vec::from_iter(self.failed.values().copied());
+        times.sort();
+        let together = times
+            .iter()
+            .enumerate()
+            .map(|(at, first)| times.partition_point(|time| *time <= *first + FAILED_TIME) - at);
+        let failed = together.max().unwrap_or(0);
         let are_many_failed = failed >= MANY && 100 * failed > MANY_PERCENT * hosts.len();
 
-        let (before, mut gone) = (std::mem::take(&mut self.0), Vec::new());
+        let (before, mut gone) = (std::mem::take(&mut self.absent), Vec::new());
         for host in hosts.iter().filter(|host| host.is_ephemeral) {
             let has_left = match host.status {
                 Some(Status::Alive | Status::Leaving) => continue,
@@ -47,7 +60,7 @@ impl Absences {
             };
             let known = before.get(&host.accessor).filter(|(had_left, _)| *had_left == has_left);
             let since = known.map_or(now, |(_, since)| *since);
-            self.0.insert(host.accessor, (has_left, since));
+            self.absent.insert(host.accessor, (has_left, since));
             if now >= since + if has_left { LEFT_TIME } else { FAILED_TIME } {
                 gone.push(host.accessor);
             }

@@ -32,6 +32,14 @@ fn host_is_removed_after_a_lasting_absence_unless_many_have_failed() {
         &[(0, "aF", &[]), (100, "aL", &[]), (115, "aL", &[1])],
         &[(0, "aF", &[]), (3000, "", &[]), (3600, "aF", &[])],
         &[(0, "aFFfL", &[]), (3600, "aFFfL", &[4]), (3601, "aFAan", &[]), (7201, "aFAan", &[1])],
+        &[
+            (0, "FFFAAAA", &[]),
+            (80_000, "FFFFAAA", &[]),
+            (160_000, "FFFFFAA", &[]),
+            (240_000, "FFFFFFA", &[]),
+            (260_000, "NNNFFFA", &[]),
+            (263_600, "NNNFFFA", &[0, 1, 2, 3, 4, 5]),
+        ],
         &[(0, "FFFaaaaaaa", &[]), (3600, "FFFaaaaaaa", &[0, 1, 2])],
         &[
             (0, "FFFaaaaaa", &[]),
