@@ -35,8 +35,10 @@ pub struct Rotate {
     yes: bool,
 }
 
-/// The new management token, until the servers have it.
+/// The new management token, until the command has ended.
 const NEXT_TOKEN: &str = "keys/admin.token.new";
+/// The number of the rotation for which that token was made.
+const NEXT_NUMBER: &str = "keys/rotation";
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
@@ -59,15 +61,25 @@ pub async fn rotate(mut client: Client, flags: Rotate) -> Outcome {
     let own = client.replace_token("anonymous");
     let secrets = Secrets::find(&client).await?;
     client.replace_token(&own);
-    resume(&mut client, &secrets, &layout).await?;
+    let resumed = resume(&mut client, &secrets, &layout).await?;
     let overview = secrets
         .read(&client)
         .await
         .map_err(|error| Failure::new(format!("Error reading the secrets: {error}")))?;
     check(&overview)?;
-    if matches!(overview.step, RotationStep::Done | RotationStep::Pin) {
+    if resumed && overview.step == RotationStep::Done {
+        report(format!(
+            "Concluding the interrupted rotation {}. For a new one, run this command again.",
+            overview.rotation
+        ));
+    } else if matches!(overview.step, RotationStep::Done | RotationStep::Pin) {
         let rotation = overview.rotation + u64::from(overview.step == RotationStep::Done);
         confirm(&client, &flags).await?;
+        // Only a request for the running rotation may still arrive. Any other token may have leaked since.
+        if overview.step == RotationStep::Done || layout.token(NEXT_NUMBER) != Some(rotation.to_string()) {
+            atomic_file::remove(&layout.file(NEXT_TOKEN)).map_err(Failure::new)?;
+            write_file(&layout.file(NEXT_NUMBER), &format!("{rotation}\n"), 0o600)?;
+        }
         lock_out(
             &mut client,
             &secrets,
@@ -80,15 +92,19 @@ pub async fn rotate(mut client: Client, flags: Rotate) -> Outcome {
     }
     let overview = follow(&client, &secrets).await?;
     write_file(&layout.file(AUTHORITY), &overview.authority, 0o644)?;
-    conclude(&client, &secrets, &layout).await
+    conclude(&client, &secrets, &layout).await?;
+    [NEXT_TOKEN, NEXT_NUMBER]
+        .iter()
+        .try_for_each(|name| atomic_file::remove(&layout.file(name)))
+        .map_err(Failure::new)
 }
 
-/// Uses the token of an interrupted run, if the servers have got it.
-async fn resume(client: &mut Client, secrets: &Secrets, layout: &Layout) -> Outcome {
-    let Some(next) = layout.token(NEXT_TOKEN) else { return Ok(()) };
+/// Uses the token of an interrupted run, if the servers have got it. Returns whether they have.
+async fn resume(client: &mut Client, secrets: &Secrets, layout: &Layout) -> Result<bool, Failure> {
+    let Some(next) = layout.token(NEXT_TOKEN) else { return Ok(false) };
     match is_valid(client, secrets, &next).await {
-        Ok(true) => adopt_token(client, layout, &next),
-        Ok(false) => Ok(()),
+        Ok(true) => adopt_token(client, layout, &next).map(|()| true),
+        Ok(false) => Ok(false),
         Err(error) => {
             Err(Failure::new(format!("Error checking {NEXT_TOKEN} of an interrupted rotation: {error}")))
         }
@@ -109,7 +125,7 @@ async fn is_valid(client: &mut Client, secrets: &Secrets, token: &str) -> Result
 fn adopt_token(client: &mut Client, layout: &Layout, token: &str) -> Outcome {
     write_file(&layout.file(ADMIN_TOKEN), &format!("{token}\n"), 0o600)?;
     client.replace_token(token);
-    atomic_file::remove(&layout.file(NEXT_TOKEN)).map_err(Failure::new)
+    Ok(())
 }
 
 fn write_file(path: &Path, text: &str, mode: u32) -> Outcome {
