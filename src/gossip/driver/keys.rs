@@ -39,6 +39,8 @@ pub struct KeyringOperations {
     file: Option<PathBuf>,
     waiting: VecDeque<(Operation, Recipient)>,
     writing: Option<(Keyring, Recipient)>,
+    /// Keys from the servers that are being saved. The other members go on meanwhile, so further ones do not wait for that.
+    saving: Option<Keyring>,
     /// Unfinished reports, by query ID.
     pending_reports: HashMap<u64, PendingReport>,
     queries: u64,
@@ -68,6 +70,7 @@ impl KeyringOperations {
             file,
             waiting: VecDeque::new(),
             writing: None,
+            saving: None,
             pending_reports: HashMap::new(),
             queries: 0,
         }
@@ -163,6 +166,13 @@ impl KeyringOperations {
         keyring: &Keyring,
         own: &Text,
     ) -> Vec<Step> {
+        if let Some(saved) = self.saving.take() {
+            if let Err(error) = outcome {
+                tracing::error!(%error, "cannot save the gossip keyring; its file is unchanged");
+            }
+            let write = (saved != *keyring).then(|| self.save(keyring)).flatten();
+            return write.into_iter().chain(self.process_queue(keyring, own)).collect();
+        }
         let Some((after, to)) = self.writing.take() else { return Vec::new() };
         let mut steps = Vec::new();
         let now = match outcome {
@@ -183,6 +193,12 @@ impl KeyringOperations {
         steps
     }
 
+    /// Starts to save keys that are in use, unless a write is running.
+    fn save(&mut self, keyring: &Keyring) -> Option<Step> {
+        let file = self.file.clone().filter(|_| self.saving.is_none())?;
+        Some(Step::Write(file, self.saving.insert(keyring.clone()).json()))
+    }
+
     fn process_queue(&mut self, keyring: &Keyring, own: &Text) -> Vec<Step> {
         let (mut steps, mut now) = (Vec::new(), keyring.clone());
         while self.writing.is_none() {
@@ -191,10 +207,10 @@ impl KeyringOperations {
                 (Err(refusal), _) => {
                     steps.extend(respond(to, KeyringReply::Refused(refusal.to_string()), own))
                 }
-                (Ok(after), Some(file)) if after != now => {
-                    // The other members change to the keys of the servers whether or not this one can save them.
-                    if matches!(operation, Operation::Replace(_)) {
-                        steps.push(Step::Use(after.clone()));
+                (Ok(after), Some(file)) if after != now && !matches!(operation, Operation::Replace(_)) => {
+                    if self.saving.is_some() {
+                        self.waiting.push_front((operation, to));
+                        break;
                     }
                     steps.push(Step::Write(file.clone(), after.json()));
                     self.writing = Some((after, to));
@@ -202,6 +218,7 @@ impl KeyringOperations {
                 (Ok(after), _) => {
                     if after != now {
                         steps.push(Step::Use(after.clone()));
+                        steps.extend(self.save(&after));
                         now = after;
                     }
                     steps.extend(respond(to, KeyringReply::Keys(now.keys().to_vec()), own));
