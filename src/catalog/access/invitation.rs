@@ -239,10 +239,32 @@ impl Catalog {
         (self.acls.authority, self.acls.invitations) =
             (current.acls.authority.clone(), current.acls.invitations.clone());
         let is_managed = current.agents_authority().is_some_and(|it| !it.shared.gossip_keys.is_empty());
+        self.keep_host_tokens(current, is_managed);
+    }
+
+    /// Returns this snapshot with the hosts that a secondary datacenter has copied. Its leader does this before a restore,
+    /// because servers of 0.2.0 keep the hosts only in the primary datacenter.
+    pub fn with_copied_hosts(&self, current: &Catalog) -> Catalog {
+        let mut merged = self.clone();
+        let is_secondary =
+            current.agents_authority().is_none_or(|authority| authority.certificate.is_empty());
+        if is_secondary && current.all_hosts().next().is_some() {
+            merged.keep_host_tokens(current, true);
+        }
+        merged
+    }
+
+    /// Returns each removed host whose name another one has taken, with the token of that one.
+    pub fn displaced_hosts(&self) -> impl Iterator<Item = (&HostIdentity, &Arc<Token>)> {
+        let removed = self.removed_hosts().iter().filter_map(|id| self.token(*id)?.host.as_deref());
+        removed.filter_map(|host| Some((host, self.host_tokens(&host.datacenter, &host.node).next()?)))
+    }
+
+    fn keep_host_tokens(&mut self, current: &Catalog, deletes_others: bool) {
         let mut write = Write::new(self);
         // The token that blocks a removed host may have been deleted since.
         let is_gone = |token: &&Arc<Token>| {
-            is_managed && token.host.is_some() && current.token(token.accessor).is_none()
+            deletes_others && token.host.is_some() && current.token(token.accessor).is_none()
         };
         for accessor in Vec::from_iter(write.catalog.tokens().filter(is_gone).map(|token| token.accessor)) {
             write.delete(RecordKey::AclTokens(accessor));

@@ -20,7 +20,7 @@ const ROWS_BYTES_MAX: usize = 256 << 10;
 /// new one may be in use.
 pub async fn restore(term: &Term, catalog: &Catalog) -> Result<(), String> {
     let id = random::id();
-    let restored = send(term, id, catalog).await;
+    let restored = send(term, id, &catalog.with_copied_hosts(&term.catalog())).await;
     // If another restore has started in the meantime, it continues.
     if restored.is_err() && term.catalog().restoring() == Some(id) {
         give_up(term).await;
