@@ -136,6 +136,9 @@ pub(crate) fn certificate_pem(der: &[u8]) -> String {
 }
 
 fn params(name: &str, key: &impl PublicKeyData, end_secs: i64) -> Result<CertificateParams, String> {
+    if end_secs <= START_SECS {
+        return Err("the clock of the server is before 2020; set it".into());
+    }
     let time = |secs| ASN1Time::from_timestamp(secs).map_err(|_| "the clock of this server is wrong");
     let mut params = CertificateParams::default();
     (params.not_before, params.not_after) = (time(START_SECS)?.to_datetime(), time(end_secs)?.to_datetime());

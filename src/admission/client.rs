@@ -30,8 +30,13 @@ pub async fn send(line: &InvitationLine, action: HostAction) -> Result<(HostResp
     loop {
         let (mut problems, mut has_false_server) = (Vec::new(), false);
         for server in &line.servers {
-            let problem = match exchange(line, *server, TrustedServers::All, HostAction::Authorities).await {
-                Ok(HostResponse::Authorities(all)) if InvitationLine::digest_of(&all) == line.digest => {
+            let offered = exchange(line, *server, TrustedServers::All, HostAction::Authorities).await;
+            let named = offered.map(|response| match response {
+                HostResponse::Authorities(all) => line.named_among(all),
+                _ => None,
+            });
+            let problem = match named {
+                Ok(Some(all)) => {
                     let mut roots = RootCertStore::empty();
                     roots.add_parsable_certificates(all.iter().map(|der| CertificateDer::from(&der[..])));
                     match exchange(line, *server, TrustedServers::Of(roots.into()), action.clone()).await {
@@ -50,7 +55,7 @@ pub async fn send(line: &InvitationLine, action: HostAction) -> Result<(HostResp
                         }
                     }
                 }
-                Ok(_) => {
+                Ok(None) => {
                     has_false_server = true;
                     "it has another authority than the invitation, so the secret was not sent to it; `lictor rotate` ends all invitations".into()
                 }

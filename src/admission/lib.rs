@@ -23,6 +23,7 @@ mod context;
 pub mod decide;
 mod ephemeral;
 mod first;
+pub mod guard;
 mod line;
 mod missing_datacenters;
 mod removed_servers;

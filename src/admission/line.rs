@@ -15,6 +15,8 @@ pub struct InvitationLine {
     /// The name in the certificates of the servers, such as `server.dc1.consul`.
     pub server_name: String,
     pub servers: Vec<SocketAddr>,
+    /// A DNS name of the servers, which outlasts their addresses. They have the port of the first address.
+    pub dns_name: Option<String>,
 }
 
 const PREFIX: &str = "lictor1-";
@@ -34,12 +36,27 @@ impl InvitationLine {
 
     /// Returns the line. This is not `Display`, so that it does not get into a log by mistake.
     pub fn reveal(&self) -> String {
-        let servers: String = self.servers.iter().map(|server| format!(" {server}")).collect();
+        let mut servers: String = self.servers.iter().map(|server| format!(" {server}")).collect();
+        servers.extend(self.dns_name.iter().map(|name| format!(" @{name}")));
         let parts: [&[u8]; 4] =
             [self.secret.as_bytes(), self.digest.as_bytes(), self.server_name.as_bytes(), servers.as_bytes()];
         let mut bytes = parts.concat();
         bytes.extend_from_slice(&digest(&SHA256, &bytes).as_ref()[..CHECK_BYTES]);
         format!("{PREFIX}{}", BASE32_NOPAD.encode(&bytes).to_ascii_lowercase())
+    }
+
+    /// Replaces the addresses by those of the DNS name. They stay if that does not resolve.
+    pub async fn resolve(&mut self) -> std::io::Result<()> {
+        if let Some((name, first)) = self.dns_name.as_ref().zip(self.servers.first()) {
+            self.servers = lictor_io::net::lookup(name, first.port()).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the authorities of a server that this invitation names. During a rotation, that is only the new one.
+    pub(crate) fn named_among(&self, all: Vec<Vec<u8>>) -> Option<Vec<Vec<u8>>> {
+        let single = all.clone().into_iter().map(|authority| vec![authority]);
+        [all].into_iter().chain(single).find(|some| InvitationLine::digest_of(some) == self.digest)
     }
 
     fn decode(text: &str) -> Option<InvitationLine> {
@@ -49,9 +66,11 @@ impl InvitationLine {
             bytes.split_first_chunk().filter(|_| digest(&SHA256, bytes).as_ref().starts_with(check))?;
         let (digest, rest) = rest.split_first_chunk()?;
         let (server_name, servers) = str::from_utf8(rest).ok()?.split_once(' ')?;
+        let (servers, dns_name) =
+            servers.split_once(" @").map_or((servers, None), |(servers, name)| (servers, Some(name.into())));
         let servers = servers.split(' ').map(|server| server.parse().ok()).collect::<Option<_>>()?;
         let (secret, digest) = (Uuid::from_bytes(*secret), Uuid::from_bytes(*digest));
-        Some(InvitationLine { secret, digest, server_name: server_name.into(), servers })
+        Some(InvitationLine { secret, digest, server_name: server_name.into(), servers, dns_name })
     }
 }
 
@@ -89,7 +108,13 @@ mod tests {
     fn line_is_read_from_any_text_unless_it_is_altered() {
         let servers = ["10.0.0.1:8300", "[fd00::2]:1"].map(|it| it.parse().unwrap()).into();
         let (secret, digest) = (Uuid::from_u128(7), Uuid::max());
-        let invitation = InvitationLine { secret, digest, server_name: "server.dc1.consul".into(), servers };
+        let invitation = InvitationLine {
+            secret,
+            digest,
+            server_name: "server.dc1.consul".into(),
+            servers,
+            dns_name: Some("lictor.example".into()),
+        };
         let line = invitation.reveal();
         let (start, rest) = line.split_at(8);
         let (middle, end) = rest.split_at(50);

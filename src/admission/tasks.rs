@@ -12,6 +12,7 @@ use crate::{
     secrets::{self, Joins},
     seed::Seed,
 };
+use lictor_gossip::Kind;
 use lictor_io::task::spawn_until;
 
 /// Starts the tasks that this agent needs. Cancels `token_stored` once the servers can know the token of this agent.
@@ -52,6 +53,10 @@ pub fn start(
     }
     if let Some(keeper) = &context.keeper {
         spawn_until(tasks, stop, secrets::follow(context.clone(), keeper.clone(), joins));
+        let wan = context.wan_pool.clone().map(|pool| (pool, Kind::Wan));
+        for (pool, kind) in [(context.pool.clone(), Kind::Lan)].into_iter().chain(wan) {
+            spawn_until(tasks, stop, secrets::door::serve(context.clone(), keeper.clone(), pool, kind));
+        }
     }
     let Some(server) = context.cluster.server().filter(|_| context.cluster.acls().is_some()) else { return };
     spawn_until(tasks, stop, follow_hosts(server.raft().clone(), context.tls.clone()));
@@ -63,5 +68,7 @@ pub fn start(
     }
     if let Some(keeper) = &context.keeper {
         spawn_until(tasks, stop, secrets::lead(context.clone(), keeper.clone(), server.clone()));
+        spawn_until(tasks, stop, secrets::call_missing(context.clone(), server.raft().clone()));
+        spawn_until(tasks, stop, keeper.clone().follow_keys(server.raft().clone()));
     }
 }

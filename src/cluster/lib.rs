@@ -14,6 +14,7 @@
 
 mod admission;
 pub mod agent_node;
+mod agreed_date;
 mod any_agent;
 pub mod auth;
 mod client;
@@ -82,4 +83,5 @@ pub use write_error::{WriteError, affects_all_calls};
 
 pub use grpc_endpoints::GrpcEndpoint;
 pub use proxy_streams::OpenStream;
+pub use server::quorum::{EndsQuorum, Voters};
 pub use sign_error::SignError;

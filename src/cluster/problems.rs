@@ -50,9 +50,17 @@ fn shared(cluster: &Cluster) -> Vec<Problem> {
             false => format!("auto_encrypt cannot get or renew the certificate of this agent: {reason}"),
         };
         problems.push(Problem::with_text(Code::AgentCertificateNotRenewed, node, text));
-    } else if let Some(reason) = tls.and_then(|tls| tls.https_problem()) {
-        let text = format!("this agent cannot get or renew its certificate for HTTPS: {reason}");
+    }
+    let https_end = tls.and_then(|tls| chrono::DateTime::from_timestamp(tls.https_end_secs()?, 0));
+    if let Some(tls) = tls.filter(|tls| https_end.is_some() || tls.enrollment_problem().is_none())
+        && let Some(reason) = tls.https_problem()
+    {
+        let end = https_end.map(|end| format!("; the current one is valid until {end}")).unwrap_or_default();
+        let text = format!("this agent cannot get or renew its certificate for HTTPS: {reason}{end}");
         problems.push(Problem::with_text(Code::HttpsCertificateNotRenewed, node, text));
+    }
+    if tls.is_some_and(|tls| tls.is_clock_behind()) {
+        problems.push(Problem::new(Code::ClockBehind, node));
     }
     let stall = cluster.raft().and_then(|raft| raft.stall());
     problems.extend(stall.map(|stall| Problem::with_text(Code::ServerStalled, node, stall.to_string())));

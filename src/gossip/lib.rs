@@ -54,6 +54,7 @@ mod wire;
 pub use coordinates::Coordinates;
 pub use counters::Counters;
 pub use driver::BindError;
+pub use driver::VISIT;
 pub use driver::interface::{Encryption, EndReason, JoinOutcome, Settings as PoolSettings, StartError};
 pub use keyring::{Key, Keyring, Operation, ParseKeyError, Refusal, Report};
 pub use machine::{

@@ -183,6 +183,13 @@ impl Pool {
         let _has_ended = self.requests.send(Request::SetControl(control)).await;
     }
 
+    /// Returns the TCP connections that begin with [`VISIT`](crate::VISIT). They need no key. Only the first caller gets them.
+    pub fn visitors(&self) -> mpsc::Receiver<(lictor_io::net::Stream, SocketAddr)> {
+        let (sender, visitors) = mpsc::channel(REQUESTS_MAX);
+        let _has_other_receiver = self.shared.visitors.set(sender);
+        visitors
+    }
+
     /// Returns whether only the host of a member can change its tags, because it must sign them.
     pub async fn requires_proofs(&self) -> bool {
         self.request(Request::RequiresProofs).await.unwrap_or(false)

@@ -74,11 +74,14 @@ pub fn terminal_columns() -> Option<usize> {
     rustix::termios::tcgetwinsize(io::stdout()).ok().map(|size| size.ws_col.into())
 }
 
+/// Maximum length of a line on standard input, and of a pasted invitation with the text around it. The rest is not read.
+pub const INPUT_BYTES_MAX: u64 = 64 << 10;
+
 /// Reads a line from standard input.
 pub fn read_line() -> io::Result<String> {
     if_simulated!(|world| Ok(world.read_line()));
     let mut line = String::new();
-    io::stdin().read_line(&mut line).map(|_| line)
+    io::BufRead::read_line(&mut io::Read::take(io::stdin().lock(), INPUT_BYTES_MAX), &mut line).map(|_| line)
 }
 
 /// Returns an environment variable. Bytes that are not UTF-8 become U+FFFD, so that a damaged value does not count as unset.

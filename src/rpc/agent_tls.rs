@@ -158,6 +158,17 @@ impl AgentTls {
         self.certificates.automatic().problem
     }
 
+    /// Returns whether the certificate of this invited agent seems to have twice its life left.
+    pub fn is_clock_behind(&self) -> bool {
+        let latest_secs = clock::utc().timestamp() + 180 * 24 * 60 * 60;
+        self.is_invited() && self.certificates.automatic().end_secs() > Some(latest_secs)
+    }
+
+    /// Returns the end of the automatic certificate for HTTPS, in seconds since 1970.
+    pub fn https_end_secs(&self) -> Option<i64> {
+        self.certificates.automatic().https_end_secs()
+    }
+
     /// Works like [`AgentTls::enrollment_problem`], for the certificate for HTTPS.
     pub fn https_problem(&self) -> Option<String> {
         self.certificates.automatic().https_problem

@@ -87,15 +87,16 @@ impl Connector {
         self.connect_with(server, Some(config), true).await
     }
 
-    /// Works like [`Connector::connect_anonymously`], and also accepts the servers with these keys.
+    /// Starts TLS like [`Connector::connect_anonymously`], and also accepts the servers with these keys.
     pub(super) async fn connect_to_known(
         &self,
+        stream: net::Stream,
         server: SocketAddr,
         keys: BTreeSet<Uuid>,
     ) -> Result<Stream, ConnectError> {
         let config = self.tls.as_ref().and_then(|tls| tls.for_known_servers(keys));
         let config = config.ok_or_else(|| ConnectError::Tls("tls.internal_rpc has no ca_file".into()))?;
-        self.connect_with(server, Some(config), true).await
+        self.secure(stream, server, Some(config), true).await
     }
 
     async fn connect_with(
@@ -105,6 +106,16 @@ impl Connector {
         is_anonymous: bool,
     ) -> Result<Stream, ConnectError> {
         let stream = net::Stream::connect_from(self.local_address, server).await?;
+        self.secure(stream, server, config, is_anonymous).await
+    }
+
+    async fn secure(
+        &self,
+        stream: net::Stream,
+        server: SocketAddr,
+        config: Option<Arc<ClientConfig>>,
+        is_anonymous: bool,
+    ) -> Result<Stream, ConnectError> {
         // Otherwise requests could wait for up to a minute if the server disappears without closing the connection.
         stream.close_if_peer_dies()?;
         let Some((tls, config)) = self.tls.as_ref().zip(config) else {

@@ -21,14 +21,18 @@ use tokio::{
 use uuid::Uuid;
 
 use super::{
-    connect::{ConnectError, Connector, Stream, challenge, connect_to_named, peer_certificate},
+    agent_tls::AgentTls,
+    connect::{ACCEPTED, ConnectError, Connector, Stream, challenge, connect_to_named, peer_certificate},
     frame::{self, Frame, Opening},
     host::{HostAction, HostRequest, HostResponse},
     host_secrets::SecretsRequest,
     message::{Handler, SignRequest, SignResponse, TokenRequest, TokenResponse},
 };
 use lictor_catalog::{Secret, msgpack};
-use lictor_io::net::tls::{certificate_key, host_key_id, is_signed_by};
+use lictor_io::net::{
+    self,
+    tls::{certificate_key, host_key_id, is_signed_by},
+};
 
 pub const OPENING: Opening = *b"sign\x01";
 
@@ -115,7 +119,18 @@ impl SecretsConnection {
         server: SocketAddr,
         known: BTreeSet<Uuid>,
     ) -> Result<SecretsConnection, ConnectError> {
-        Ok(SecretsConnection { stream: connector.connect_to_known(server, known).await?, server })
+        let stream = net::Stream::connect_from(connector.local_address, server).await?;
+        SecretsConnection::over(stream, connector, server, known).await
+    }
+
+    /// Does the same over a connection to any port of that server.
+    pub async fn over(
+        stream: net::Stream,
+        connector: &Connector,
+        server: SocketAddr,
+        known: BTreeSet<Uuid>,
+    ) -> Result<SecretsConnection, ConnectError> {
+        Ok(SecretsConnection { stream: connector.connect_to_known(stream, server, known).await?, server })
     }
 
     /// Returns the ID of the server's key.
@@ -191,10 +206,8 @@ pub async fn serve(
     sender: Sender,
     deadline: Instant,
 ) -> io::Result<()> {
-    timeout_at(deadline, frame::read_opening(&mut stream, OPENING)).await??;
-    let request = timeout_at(deadline, frame::read(&mut (&mut stream).take(REQUEST_BYTES_MAX))).await??;
-    let Some(request) = request else { return Ok(()) };
-    let Request { csr, token, rights, host } = msgpack::decode(&request.content).map_err(io::Error::other)?;
+    let request = timeout_at(deadline, read_request(&mut stream)).await??;
+    let Some(Request { csr, token, rights, host }) = request else { return Ok(()) };
     let response = match (host, rights) {
         (Some(HostRequest { action, origin, id }), _) => {
             let origin = origin.filter(|_| sender.is_server);
@@ -216,6 +229,40 @@ pub async fn serve(
                 .await
         }
     };
+    respond(stream, response).await
+}
+
+/// Answers a signed request for secrets, and no other, on a connection to any port. The caller sets the time limit.
+///
+/// # Errors
+/// Returns why the connection ended early.
+pub async fn serve_secrets<F: Future<Output = Result<HostResponse, String>>>(
+    stream: net::Stream,
+    tls: &AgentTls,
+    answer: impl FnOnce(HostRequest) -> F,
+) -> io::Result<()> {
+    let config = tls.incoming().ok_or_else(|| io::Error::other("this server has no certificate"))?;
+    let mut stream =
+        Stream::Right(Box::new(tokio_rustls::TlsAcceptor::from(config).accept(stream).await?.into()));
+    stream.write_all(&[ACCEPTED]).await?;
+    stream.flush().await?;
+    let action = read_request(&mut stream).await?.and_then(|request| Some(request.host?.action));
+    let response = match action {
+        Some(HostAction::Secrets(request)) if is_proved(&request, &stream) => {
+            answer(HostRequest { action: HostAction::Secrets(request), origin: None, id: None }).await
+        }
+        _ => Err("this port takes only a signed request for secrets".into()),
+    };
+    respond(stream, response.and_then(|response| msgpack::encode(&response))).await
+}
+
+async fn read_request(stream: &mut Stream) -> io::Result<Option<Request>> {
+    frame::read_opening(stream, OPENING).await?;
+    let request = frame::read(&mut stream.take(REQUEST_BYTES_MAX)).await?;
+    request.map(|request| msgpack::decode(&request.content).map_err(io::Error::other)).transpose()
+}
+
+async fn respond(mut stream: Stream, response: Result<Vec<u8>, String>) -> io::Result<()> {
     match response {
         Ok(content) => frame::write(&mut stream, frame::RESPONSE, content.into()).await,
         Err(text) => frame::write(&mut stream, frame::ERROR, text.into()).await,

@@ -35,6 +35,9 @@ pub struct HostSecrets {
     pub token: Secret,
     /// Empty, except for a server of a secondary datacenter.
     pub replication_token: Secret,
+    /// Whether that token replaces the one with which the server has joined.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_replication_new: bool,
     /// The authority's signature of the name, the role and the key of the host. Empty unless it was requested.
     pub credential: Vec<u8>,
     /// See [`SharedSecrets::are_managed`](lictor_catalog::SharedSecrets::are_managed).

@@ -195,6 +195,7 @@ fn released_datacenters_are_upgraded_and_rotated_under_load() {
         drop(late);
 
         let (upstream, _proxies) = start_mesh(oak, ash, &fir);
+        let watch = Process::start(&mut ash.command(&["watch", "-type=services", "cat; echo"]));
         let mut rotation = Process::start(&mut oak.command(&["rotate", "-yes"]));
         poll(8 * DEADLINE, &mut || {
             assert_eq!(exchange(upstream, b"data").unwrap(), "db", "{}", rotation.log());
@@ -202,6 +203,9 @@ fn released_datacenters_are_upgraded_and_rotated_under_load() {
         });
         rotation.finish(DEADLINE).success();
         assert_eq!(exchange(upstream, b"data").unwrap(), "db");
+        ash.folder.write("billing.hcl", r#"service { name = "billing" }"#);
+        ash.run_until(&["reload"], "");
+        watch.wait_for_log("billing");
         for site in [oak, far, ash, &fir] {
             site.run_until(&["status"], "");
         }
@@ -233,6 +237,14 @@ fn start_mesh(server: &Site, app: &Site, db: &Site) -> (SocketAddr, [Process; 2]
         || proxies.iter().map(Process::log).collect(),
     );
     (upstream, proxies)
+}
+
+#[test]
+fn init_stops_reading_an_endless_input() {
+    let folder = Folder::new();
+    let mut init = piped("sh");
+    let finished = run(init.args(["-c", r#"exec "$0" init -dir "$1" - </dev/zero"#, LICTOR]).arg(&*folder));
+    assert!(finished.code == Some(1) && finished.stderr.contains("invitation"), "{finished:?}");
 }
 
 #[test]

@@ -53,13 +53,12 @@ exceptions! {
     DeniedWrite: Choice("reference/stale-responses.md", "Denied writes cause no report"),
     WrittenFailure: Choice("reference/stale-responses.md", "A host does not report a failure that it has written"),
     JoinNeedsTcp: Choice("reference/stale-responses.md", "An agent that starts gets its list of members over TCP"),
-    HostMissesNewKey: KnownDefect("A removal or a rotation cuts off a good host that cannot fetch or save the new key."),
+    HostMissesNewKey: Choice("reference/secrets.md", "A host that can open no connection to a server in that time counts as failed until it can"),
 
     // Combinations that are left out. Their counts are seeds or skipped checks.
     RestoreNeedsPrimary: Choice("backup.md", "A secondary datacenter needs [a token of the primary one]"),
-    NewKeysWithoutDescriptors: KnownDefect("An agent without descriptors cannot fetch a new gossip key, and is cut off."),
-    NewKeysWithLostData: KnownDefect("A change of keys can strand a host that loses data or a token."),
-    InvitedHostLosesIdentity: KnownDefect("Untested: an invited host is wiped, renamed, made foreign, or loses its token."),
+    NewKeysWithLostData: KnownDefect("Untested: new keys while the catalog goes back, or a host or a token is lost for good."),
+    InvitedHostLosesIdentity: KnownDefect("Untested: all invited servers are wiped, or a host is renamed, made foreign, or loses its token."),
     RecoveryOnReadReplica: KnownDefect("Untested: `raft recover` on a read replica, which then keeps a vote."),
     MistakeComesAlone: KnownDefect("Untested: a second fault beside one of tokens, clocks or identities."),
     ChangeComesAlone: KnownDefect("Untested: a second fault inside a datacenter whose hosts or data change."),

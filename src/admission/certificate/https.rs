@@ -131,7 +131,9 @@ impl Source for Https {
         let end_secs = held.info.not_after + fastrand::i64(0..HTTPS_CERTIFICATE_SECS / 10);
         let mut is_current = keeper.has_current_issuer(certificate);
         while is_current
-            && (start.elapsed() < held.keep_time || !is_due(end_secs))
+            && (start.elapsed() < held.keep_time
+                || held.outlasts_clock(HTTPS_CERTIFICATE_SECS)
+                || !is_due(end_secs))
             && (has_address || start.elapsed() < ADDRESS_PAUSE)
         {
             if timeout(CHECK_INTERVAL, changes.changed()).await.is_ok() {

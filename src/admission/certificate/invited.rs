@@ -117,7 +117,10 @@ impl Source for Invited {
         let delay_secs = fastrand::i64(0..HOST_CERTIFICATE_SECS / 10);
         let mut changes = keeper.changes();
         let mut is_current = keeper.has_current_certificate();
-        while is_current && !is_due(held.info.not_after + delay_secs, now_secs()) {
+        while is_current
+            && (held.outlasts_clock(HOST_CERTIFICATE_SECS)
+                || !is_due(held.info.not_after + delay_secs, now_secs()))
+        {
             if timeout(CHECK_INTERVAL, changes.changed()).await.is_ok() {
                 is_current = keeper.has_current_certificate();
             }

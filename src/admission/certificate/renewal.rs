@@ -6,13 +6,14 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::CertifiedKey,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::context::Context;
 use lictor_cluster::pki::CertificateInfo;
 use lictor_io::{
     atomic_file,
     backoff::Backoff,
+    clock,
     net::tls::{Automatic, provider},
     task::spawn_blocking,
 };
@@ -80,7 +81,11 @@ pub struct Held {
     pub is_new: bool,
     /// Time for which it is kept, even if a server rejects it.
     pub keep_time: Duration,
+    since: Instant,
 }
+
+/// Time for which a stored certificate is kept although it seems to be from the future.
+const CLOCK_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Time limit for each server. A server holds the request for 7 s while it has no leader.
 pub const SERVER_WAIT: Duration = Duration::from_secs(10);
@@ -106,7 +111,7 @@ pub async fn keep_valid<S: Source>(context: Arc<Context>) {
         let certificate = obtain::<S>(&context, former.as_ref()).await;
         install::<S>(&context, &certificate, former.as_ref()).await;
         let keep_time = S::keep_time(&certificate.info);
-        current = Some(Held { info: certificate.info, is_new: true, keep_time });
+        current = Some(Held { info: certificate.info, is_new: true, keep_time, since: Instant::now() });
     }
 }
 
@@ -117,7 +122,7 @@ async fn load<S: Source>(context: &Context) -> Option<Held> {
     let pem = str::from_utf8(&stored).ok()?.strip_prefix(&S::heading(context))?;
     let Certificate { info, key, .. } = Certificate::parse(pem.into()).ok()?;
     context.tls.change_automatic(|automatic| *S::fields(automatic).0 = Some(key));
-    Some(Held { info, is_new: false, keep_time: Duration::ZERO })
+    Some(Held { info, is_new: false, keep_time: Duration::ZERO, since: Instant::now() })
 }
 
 /// Requests a certificate until a server signs one.
@@ -172,6 +177,14 @@ async fn install<S: Source>(context: &Context, certificate: &Certificate, former
         }
     }
     tracing::info!(serial = certificate.info.serial, "{}", S::MESSAGES.received);
+}
+
+impl Held {
+    /// Returns whether this stays for now, because the host may have booted without the date.
+    pub fn outlasts_clock(&self, life_secs: i64) -> bool {
+        let signed_secs = self.info.not_after - life_secs;
+        !self.is_new && clock::utc().timestamp() < signed_secs && self.since.elapsed() < CLOCK_WAIT
+    }
 }
 
 impl Certificate {

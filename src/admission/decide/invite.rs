@@ -5,10 +5,12 @@ use std::net::SocketAddr;
 use uuid::Uuid;
 
 use super::rights::{NeedsManagement, check_management};
+use crate::line::InvitationLine;
 use lictor_catalog::{
-    Catalog, HostRole, Invitation, Text, Token, check_host_name, host_services,
+    Catalog, HostRole, Invitation, RotationStep, Text, Token, check_host_name, host_services,
     syntax::{decode::keys, parse_duration},
 };
+use lictor_cluster::pki::first_certificate;
 
 keys! {
     /// The request for an invitation. Empty values select the defaults.
@@ -207,4 +209,24 @@ pub fn open_invitations(catalog: &Catalog, now: u64) -> Vec<&Invitation> {
         all.filter(|invitation| invitation.uses_left > 0 && invitation.expires_at > now).collect();
     open.sort_by_key(|invitation| invitation.created);
     open
+}
+
+/// Returns the digest of the authority that will remain after the running rotation. `None` if there is no second one.
+pub fn digest_after_rotation(catalog: &Catalog) -> Option<Uuid> {
+    let authority = catalog.agents_authority()?;
+    let pem = match authority.shared.rotation.step {
+        RotationStep::LockOut => &authority.shared.rotation.other_authority,
+        RotationStep::Replace | RotationStep::Drop => &authority.certificate,
+        RotationStep::Pin | RotationStep::Done => return None,
+    };
+    Some(InvitationLine::digest_of(&[first_certificate(pem).ok()?.to_vec()]))
+}
+
+/// Returns whether all servers whose addresses an invitation has were removed since.
+pub fn has_lost_servers(catalog: &Catalog, invitation: &Invitation, primary: &str) -> bool {
+    let datacenter = if invitation.role == HostRole::Datacenter { primary } else { &invitation.datacenter };
+    let servers = catalog.invited_servers().filter(|host| *host.datacenter == *datacenter);
+    let joins =
+        servers.flat_map(|host| catalog.host_tokens(datacenter, &host.node)).map(|token| token.created);
+    joins.min().is_some_and(|first| first > invitation.created)
 }

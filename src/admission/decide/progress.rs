@@ -3,7 +3,11 @@
 //! Servers always have the tag, and client agents only during a rotation. Between datacenters, only a leader announces
 //! [`Stage::Complete`], and it does so for all living hosts of its datacenter.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    time::{Duration, Instant},
+};
 
 use super::remove::removed_datacenters;
 use lictor_catalog::{Catalog, RotationStep, SharedSecrets, Text, fold_key};
@@ -33,6 +37,33 @@ pub(crate) struct Goal {
     number: u64,
     are_managed: bool,
     is_rotating: bool,
+}
+
+/// Since when the client agents delay the current rotation.
+#[derive(Default)]
+pub(crate) struct Patience {
+    /// The start of each one's delay, and the last time at which it was seen.
+    delays: BTreeMap<Text, (Instant, Instant)>,
+}
+
+/// Time after which a rotation goes on without a client agent, as if that were off.
+const CLIENT_WAIT: Duration = Duration::from_secs(120);
+
+impl Patience {
+    /// Removes the client agents that have completed no step for too long.
+    pub fn skip_late(&mut self, awaited: &mut Vec<Text>, members: &Members, goal: Goal, now: Instant) {
+        let former = std::mem::take(&mut self.delays);
+        awaited.retain(|name| {
+            if !goal.is_rotating || members.get(&fold_key(name)).is_none_or(|member| member.is_server()) {
+                return true;
+            }
+            // This server may not have led in the meantime.
+            let delay = former.get(name).filter(|(_, seen)| now < *seen + CLIENT_WAIT);
+            let start = delay.map_or(now, |(start, _)| *start);
+            self.delays.insert(name.clone(), (start, now));
+            now < start + CLIENT_WAIT
+        });
+    }
 }
 
 const STAGES: [Stage; 4] =
@@ -135,7 +166,7 @@ pub(crate) fn has_followed(catalog: &Catalog, secrets: &HostSecrets, has_mesh: b
     let mut roots = catalog.ca_roots().filter(|_| has_mesh).into_iter().flat_map(|it| &it.roots);
     let has_former_token =
         || catalog.tokens().any(|token| token.host.as_ref().is_some_and(|host| host.is_former));
-    (own.number, own.step) >= (rotation.number, rotation.step)
+    (own.number, own.step) == (rotation.number, rotation.step)
         && has_tokens(catalog, secrets)
         && !roots.any(|root| {
             rotation.has_ended_root(

@@ -106,6 +106,7 @@ pub(crate) fn for_host(
         number: of_server.number,
         token: token.secret.clone(),
         replication_token: replication.map(|token| token.secret.clone()).unwrap_or_default(),
+        is_replication_new: replication.is_some_and(|replication| replication.created_at != token.created_at),
         credential: Vec::new(),
         are_managed: of_server.are_managed,
         lan_keys: of_server.lan_keys.clone(),
@@ -163,6 +164,38 @@ pub(crate) fn change_keys(
         (KeyringChange::Install(_), Some(_)) | (KeyringChange::Remove(_), None) => {}
     }
     Ok(keys)
+}
+
+/// Returns a new token of replication for a server of another datacenter that has none.
+pub(crate) fn missing_replication_token(
+    catalog: &Catalog,
+    primary: &str,
+    now: u64,
+    mut new_id: impl FnMut() -> Uuid,
+) -> Option<Token> {
+    let mut servers = catalog.invited_servers().filter(|host| *host.datacenter != *primary);
+    let host = servers.find(|host| catalog.host_tokens(&host.datacenter, &host.node).count() == 1)?;
+    Some(Token {
+        accessor: new_id(),
+        secret: Secret(new_id().to_string().into()),
+        description: format!("Replication at the host {} in {}", host.node, host.datacenter).into(),
+        host: Some(HostIdentity { is_for_replication: true, agent: None, ..host.clone() }.into()),
+        created_at: now,
+        ..Token::default()
+    })
+}
+
+/// Returns whether the gossip key must change at once, which also makes all hosts fetch their secrets. A removed host could
+/// pose as a new one with its name, or a server must fetch a new token of replication.
+pub(crate) fn needs_new_key(catalog: &Catalog, shared: &SharedSecrets) -> bool {
+    let announced = catalog.agents_authority().map_or(0, |authority| authority.modified);
+    let mut of_servers =
+        catalog.invited_servers().flat_map(|host| catalog.host_tokens(&host.datacenter, &host.node));
+    let is_name_reused =
+        || catalog.displaced_hosts().any(|(_, token)| token.created_at > shared.key_changed_at);
+    shared.are_managed()
+        && (shared.key_change == KeyChange::Daily && is_name_reused()
+            || of_servers.any(|token| token.created > announced))
 }
 
 /// Returns what the leader of the primary datacenter writes next. It has completed the last change of keys itself.

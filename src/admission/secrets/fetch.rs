@@ -1,23 +1,31 @@
 //! Asks the servers for the secrets of this host on port 8300, which needs neither gossip nor a certificate.
 
 use std::{
+    collections::BTreeMap,
+    io,
     net::{IpAddr, SocketAddr},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
 
-use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
-use tokio::time::{Instant, timeout, timeout_at};
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{Either, join_all, select},
+    stream::FuturesUnordered,
+};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use uuid::Uuid;
 
-use super::{keeper::Keeper, stored::authorities};
+use super::{door, keeper::Keeper, stored::authorities};
 use crate::{
     admit::Admissions,
     context::{Context, addresses},
     standing::stored_servers,
 };
-use lictor_cluster::join::JoinAddress;
+use lictor_cluster::{Server, join::JoinAddress};
 use lictor_gossip::Kind;
+use lictor_io::{mutex::lock, net::Stream};
 use lictor_rpc::{
     ConnectError, Connector, HostAction, HostRequest, HostResponse, HostSecrets, SecretsConnection,
     SecretsRequest, SecretsResponse,
@@ -66,6 +74,12 @@ const SERVER_WAIT: Duration = Duration::from_secs(4);
 /// Time that the other servers get after a known one has answered.
 const OTHERS_WAIT: Duration = Duration::from_millis(300);
 
+/// Time after which a host also tries another way to its secrets. A step of a change of keys lasts eight times as long.
+const PORT_WAIT: Duration = Duration::from_millis(500);
+
+/// Number of members that a host asks for the servers at once.
+const NEIGHBOURS_ASKED: usize = 3;
+
 const RESOLVE_WAIT: Duration = Duration::from_secs(2);
 
 /// Maximum number of servers that are asked at once. If there are more, each attempt chooses others.
@@ -75,29 +89,38 @@ const NO_TRUST: &str = "if the servers were replaced or rotated, copy keys/ca.pe
 
 impl Fetcher {
     /// Asks one server. If that fails, or with `asks_all`, it asks all that this host has heard of, and those in `further`.
+    /// Any stranger may have named those in `heard`, so they never get the token of this host.
     pub async fn fetch(
         &self,
         request: &SecretsRequest,
         asks_all: bool,
         further: &[Candidate],
+        heard: &[Candidate],
     ) -> Result<Answer, FetchError> {
         let stored = self.keeper.stored();
         let former = stored.secrets.as_ref();
         let mut results = Vec::new();
-        if let Some(result) = self.ask_own_catalog(request).await {
-            results.push(result);
-        } else if let Some(server) = self.current_servers().into_iter().next().filter(|_| !asks_all) {
-            results.push(self.ask(server, request).await);
-        }
         let is_enough =
             |result: &Result<Answer, _>| result.as_ref().is_ok_and(|answer| answer.is_known(former));
+        let mut asked = FuturesUnordered::new();
+        if let Some(server) = self.context.cluster.server().filter(|_| self.context.is_in_primary()) {
+            // A server that does not reach its leader must not miss a change of keys meanwhile.
+            asked.push(self.ask_own_catalog(server, request).boxed());
+            results.extend(timeout(PORT_WAIT, asked.next()).await.ok().flatten());
+        } else if let Some(server) = self.current_servers().into_iter().next().filter(|_| !asks_all) {
+            results.push(self.ask(server, request, true).await);
+        }
         if asks_all || !results.iter().any(is_enough) {
-            let candidates = self.all_servers(further).await;
-            let mut asked: FuturesUnordered<_> =
-                candidates.into_iter().map(|server| self.ask(server, request)).collect();
+            let remembered = self.all_servers(further).await;
+            let heard = heard.iter().filter(|server| !remembered.contains(server));
+            asked.extend(heard.map(|server| self.ask(*server, request, false).boxed()));
+            asked.extend(remembered.iter().map(|server| self.ask(*server, request, true).boxed()));
             let mut deadline = Instant::now() + 2 * SERVER_WAIT;
             while let Ok(Some(result)) = timeout_at(deadline, asked.next()).await {
-                if is_enough(&result) || former.is_none() && result.is_ok() {
+                // The neighbours of a server that has lost the primary datacenter answer sooner than that.
+                let is_stale = self.is_secondary_server()
+                    && result.as_ref().is_ok_and(|answer| answer.is_no_news(former));
+                if is_enough(&result) && !is_stale || former.is_none() && result.is_ok() {
                     deadline = deadline.min(Instant::now() + OTHERS_WAIT);
                 }
                 results.push(result);
@@ -141,10 +164,12 @@ impl Fetcher {
         further.iter().copied().chain(all).take(CANDIDATES_MAX).collect()
     }
 
-    /// `None` unless this is a server of the primary datacenter.
-    async fn ask_own_catalog(&self, request: &SecretsRequest) -> Option<Result<Answer, FetchError>> {
+    async fn ask_own_catalog(
+        &self,
+        server: &Arc<Server>,
+        request: &SecretsRequest,
+    ) -> Result<Answer, FetchError> {
         let cluster = &self.context.cluster;
-        let server = cluster.server().filter(|_| self.context.is_in_primary())?;
         let admissions = Admissions::new(self.context.clone(), server.clone());
         let send = |request: SecretsRequest| {
             let request = HostRequest { action: HostAction::Secrets(request.into()), origin: None, id: None };
@@ -156,23 +181,66 @@ impl Fetcher {
                 response => Ok(response),
             }
         };
-        Some(match timeout(SERVER_WAIT, ask).await {
+        match timeout(SERVER_WAIT, ask).await {
             Ok(Ok(response)) => accept(response).map(|response| Answer { response, from: None, key: None }),
             Ok(Err(error)) => Err(FetchError::Unavailable(error.to_string())),
             Err(_) => Err(FetchError::Unavailable("the leader did not respond in time".into())),
-        })
+        }
     }
 
-    async fn ask(&self, server: Candidate, request: &SecretsRequest) -> Result<Answer, FetchError> {
+    async fn ask(
+        &self,
+        server: Candidate,
+        request: &SecretsRequest,
+        gets_token: bool,
+    ) -> Result<Answer, FetchError> {
         let ask = async {
             let (mut response, mut key) = self.send(server, request.clone()).await?;
-            if let HostResponse::UnknownKey = response {
+            if gets_token && let HostResponse::UnknownKey = response {
                 (response, key) = self.send(server, self.with_token(request)).await?;
             }
             Ok(Answer { response: accept(response)?, from: Some(server), key })
         };
         let late = || FetchError::Unavailable(format!("the server {} did not respond in time", server.0));
         timeout(SERVER_WAIT, ask).await.map_err(|_| late())?
+    }
+
+    /// Connects to the port of a server. If that takes long or fails, it also tries the port for gossip.
+    async fn connect(&self, (server, kind): Candidate) -> io::Result<Stream> {
+        let context = &*self.context;
+        let by_gossip = async {
+            sleep(PORT_WAIT).await;
+            let pool = context.wan_pool.as_ref().filter(|_| kind == Kind::Wan).unwrap_or(&context.pool);
+            let members = pool.members().borrow().clone();
+            let member =
+                members.values().find(|member| member.is_server() && member.rpc_address() == Some(server));
+            let member = member.filter(|member| !["0.1.0", "0.2.0"].contains(&member.tag_or_empty("lictor")));
+            door::open(context, member.ok_or(io::ErrorKind::NotFound)?.address, door::SECRETS).await
+        };
+        let direct = Stream::connect_from(context.cluster.rpc().connector().local_address, server);
+        match select(pin!(direct), pin!(by_gossip)).await {
+            Either::Left((Ok(stream), _)) | Either::Right((Ok(stream), _)) => Ok(stream),
+            Either::Left((Err(error), by_gossip)) => by_gossip.await.map_err(|_| error),
+            Either::Right((Err(_), direct)) => direct.await,
+        }
+    }
+
+    /// Returns the servers that have called this host. Without any, it asks the members that it remembers.
+    pub async fn heard_servers(&self) -> Vec<Candidate> {
+        if lock(&self.keeper.heard).is_empty() {
+            let stored = self.keeper.stored();
+            let chosen = fastrand::choose_multiple(stored.neighbours.values(), NEIGHBOURS_ASKED);
+            let ask =
+                |member| timeout(RESOLVE_WAIT, door::ask_for_servers(&self.context, &self.keeper, member));
+            for servers in
+                join_all(chosen.into_iter().copied().map(ask)).await.into_iter().flatten().flatten()
+            {
+                fastrand::choice(servers)
+                    .into_iter()
+                    .for_each(|server| self.keeper.hear_of((server, Kind::Lan)));
+            }
+        }
+        std::mem::take(&mut lock(&self.keeper.heard))
     }
 
     /// Returns a request that registers the key of this host.
@@ -196,13 +264,22 @@ impl Fetcher {
             let primary = cluster.token_resolver().primary_datacenter();
             connector.tls = connector.tls.map(|tls| tls.of_datacenter(primary));
         }
-        let known =
-            self.keeper.stored().secrets.as_ref().map(|it| it.server_keys.clone()).unwrap_or_default();
-        let connection =
-            SecretsConnection::open(&connector, server, known).await.map_err(|error| match error {
+        let stored = self.keeper.stored();
+        let known = stored
+            .secrets
+            .as_ref()
+            .map_or(&self.keeper.known_servers.keys, |secrets| &secrets.server_keys)
+            .clone();
+        let stream = self
+            .connect((server, kind))
+            .await
+            .map_err(|error| FetchError::Unavailable(format!("{server}: {error}")))?;
+        let connection = SecretsConnection::over(stream, &connector, server, known).await.map_err(
+            |error| match error {
                 ConnectError::Untrusted(text) => FetchError::Refused(format!("{text}; {NO_TRUST}")),
                 error => FetchError::Unavailable(format!("{server}: {error}")),
-            })?;
+            },
+        )?;
         let signature = self.keeper.key.sign(&connection.challenge()).map_err(FetchError::Refused)?;
         let key = connection.server_key();
         let response = connection.send(SecretsRequest { signature, ..request }).await;
@@ -214,6 +291,12 @@ impl Answer {
     /// Returns whether this host has known the key of the server before.
     fn is_known(&self, former: Option<&HostSecrets>) -> bool {
         self.key.is_none_or(|key| former.is_some_and(|former| former.server_keys.contains(&key)))
+    }
+
+    /// Returns whether a server of this datacenter has only what this host has.
+    fn is_no_news(&self, former: Option<&HostSecrets>) -> bool {
+        matches!(self.from, Some((_, Kind::Lan)))
+            && former.is_some_and(|former| former.number == self.response.secrets.number)
     }
 
     /// Checks that an answer may replace the former secrets.
@@ -264,11 +347,18 @@ fn choose(
             Err(error) => errors.push(error),
         }
     }
-    let lists = Vec::from_iter(answers.iter().map(|answer| answer.response.secrets.server_keys.clone()));
+    // Each known key has one vote, however many addresses it has.
+    let known = answers.iter().filter(|answer| former.is_none() || answer.is_known(former));
+    let lists =
+        BTreeMap::from_iter(known.map(|answer| (answer.key, answer.response.secrets.server_keys.clone())));
+    // All servers of the primary datacenter may be new, and the neighbours of this one know nothing about that.
+    if answers.iter().any(|answer| matches!(answer.from, Some((_, Kind::Wan)))) {
+        answers.retain(|answer| !answer.is_no_news(former));
+    }
     let best = answers.into_iter().max_by_key(|answer| {
         let SecretsResponse { secrets, step, .. } = &answer.response;
         let is_from_primary = answer.from.is_some_and(|(_, kind)| kind == Kind::Wan);
-        let votes = lists.iter().filter(|list| answer.key.is_none_or(|key| list.contains(&key))).count();
+        let votes = lists.values().filter(|list| answer.key.is_none_or(|key| list.contains(&key))).count();
         (answer.is_known(former), votes, secrets.number, answer.from.is_some(), *step, is_from_primary)
     });
     best.ok_or_else(|| {

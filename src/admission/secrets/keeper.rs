@@ -1,7 +1,8 @@
 //! The key and the current secrets of this host, as the tasks of an agent share them.
 
 use std::{
-    net::IpAddr,
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
     time::Duration,
@@ -10,16 +11,18 @@ use std::{
 use rustls::pki_types::CertificateDer;
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    key::{HostKey, HostProver, KEY_FILE, authority_key, is_credential_of},
+    key::{DisplacedKeys, HostKey, HostProver, KEY_FILE, authority_key, is_credential_of},
+    known_servers::KnownServers,
     sidecar::SidecarKey,
     stored::{Stored, authorities},
 };
-use lictor_catalog::{HostAgent, Secret};
+use crate::decide::progress::Patience;
+use lictor_catalog::{HostAgent, HostIdentity, Secret, Subscribe, Table, Watcher};
 use lictor_cluster::{
     AgentTokens, Identity,
     pki::{CertificateInfo, first_certificate},
@@ -30,6 +33,7 @@ use lictor_io::{
     mutex::lock,
     net::tls::{AuthorityFiles, Tls, certificate_key, is_issued_by},
 };
+use lictor_raft::Raft;
 use lictor_rpc::{HostSecrets, KeyStep};
 
 pub struct Keeper {
@@ -41,6 +45,11 @@ pub struct Keeper {
     pub(super) stored: watch::Sender<Arc<Stored>>,
     /// The keys to which each pool changes, and how far it is.
     pub(super) pools: Mutex<[(Vec<Secret>, KeyStep); 2]>,
+    pub(super) known_servers: KnownServers,
+    displaced: DisplacedKeys,
+    /// The addresses at which servers have last called, or that members have named. The newest comes last.
+    pub(super) heard: Mutex<Vec<(SocketAddr, Kind)>>,
+    pub(super) patience: Mutex<Patience>,
     pub(super) hints: mpsc::Sender<Hint>,
     pub(super) hint_queue: Mutex<Option<mpsc::Receiver<Hint>>>,
     /// Cancelled once this agent has secrets, or has tried to fetch them. Other members would refuse it before.
@@ -59,6 +68,12 @@ pub(super) struct Hint {
 
 /// Maximum number of waiting hints. Further ones are ignored.
 const HINTS_MAX: usize = 8;
+
+/// Maximum number of addresses of servers that a host keeps from calls and from other members. The oldest is dropped.
+const HEARD_MAX: usize = 4;
+
+/// Least time between two readings of all hosts in the catalog.
+const KEYS_PAUSE: Duration = Duration::from_millis(250);
 
 const HINT_WAIT: Duration = Duration::from_secs(8);
 
@@ -98,6 +113,10 @@ impl Keeper {
             missing_key_file,
             stored: watch::Sender::new(stored.into()),
             pools: Mutex::default(),
+            known_servers: KnownServers::read(&path),
+            displaced: Arc::default(),
+            heard: Mutex::default(),
+            patience: Mutex::default(),
             hints,
             hint_queue: Mutex::new(Some(hint_queue)),
             may_join,
@@ -109,12 +128,44 @@ impl Keeper {
         self.stored.borrow().clone()
     }
 
+    /// Notes where a server may be. One address cannot displace the others.
+    pub(super) fn hear_of(&self, server: (SocketAddr, Kind)) {
+        let mut heard = lock(&self.heard);
+        heard.retain(|(other, _)| other.ip() != server.0.ip());
+        if heard.len() == HEARD_MAX {
+            heard.remove(0);
+        }
+        heard.push(server);
+    }
+
+    /// Passes the keys in the catalog of a server on to TLS and gossip. Never returns.
+    pub(crate) async fn follow_keys(self: Arc<Self>, raft: Raft) {
+        let mut watcher = Watcher::new(&raft, vec![Table::AclTokens.topic()]);
+        let key = |host: &HostIdentity| Some(host.agent.as_ref()?.key);
+        loop {
+            let catalog = raft.catalog();
+            let current: BTreeSet<_> = catalog.all_hosts().filter_map(|(_, host)| key(host)).collect();
+            let displaced: BTreeSet<_> =
+                catalog.displaced_hosts().filter_map(|(host, _)| key(host)).collect();
+            *lock(&self.displaced) = &displaced - &current;
+            self.tls.automatic().known_keys.hosts.store(current.into());
+            drop(catalog);
+            sleep(KEYS_PAUSE).await;
+            watcher.changed().await;
+        }
+    }
+
     /// Returns how a pool proves and checks identities. `None` while the keys spread by gossip.
     pub fn control(&self, kind: Kind) -> Option<Control> {
         let stored = self.stored();
         let secrets = stored.secrets.as_ref().filter(|it| it.are_managed && !it.credential.is_empty())?;
         let authorities = authorities(secrets).filter_map(|pem| authority_key(pem)).collect();
-        let prover = Arc::new(HostProver { key: self.key.clone(), kind, authorities });
+        let prover = Arc::new(HostProver {
+            key: self.key.clone(),
+            kind,
+            authorities,
+            displaced: self.displaced.clone(),
+        });
         Some(Control { prover, credential: secrets.credential.clone(), is_required: stored.requires_proofs })
     }
 

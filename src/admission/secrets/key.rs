@@ -20,12 +20,16 @@ pub struct HostKey {
     key: AuthorityKey,
 }
 
+/// The keys of removed hosts whose names other hosts have taken. Only servers know them.
+pub(super) type DisplacedKeys = Arc<std::sync::Mutex<std::collections::BTreeSet<Uuid>>>;
+
 /// Signs for this host in one pool, and verifies other members.
 pub(super) struct HostProver {
     pub key: Arc<HostKey>,
     pub kind: Kind,
     /// The public keys of the trusted authorities.
     pub authorities: Vec<Vec<u8>>,
+    pub displaced: DisplacedKeys,
 }
 
 /// Size of a public key of P-256.
@@ -91,7 +95,8 @@ impl Prover for HostProver {
             return false;
         };
         let host = (tag("dc"), node, tag("role") == "consul");
-        is_signed_by(&credential[..KEY_BYTES], message, unpad(signature))
+        !lictor_io::mutex::lock(&self.displaced).contains(&host_key_id(key_in(credential)))
+            && is_signed_by(key_in(credential), message, unpad(signature))
             && self.authorities.iter().any(|authority| is_credential_of(credential, host, authority))
     }
 }
@@ -114,6 +119,11 @@ pub(super) fn is_credential_of(credential: &[u8], host: (&str, &str, bool), auth
     credential
         .split_at_checked(KEY_BYTES)
         .is_some_and(|(key, signature)| is_signed_by(authority, &statement(host, key), unpad(signature)))
+}
+
+/// Returns the public key in a credential.
+pub(super) fn key_in(credential: &[u8]) -> &[u8] {
+    credential.get(..KEY_BYTES).unwrap_or_default()
 }
 
 /// Returns the public key in a certificate in PEM.
@@ -147,6 +157,7 @@ mod tests {
         let [key, stranger] = [(); 2].map(|()| Arc::new(HostKey::create().unwrap()));
         let host = HostIdentity { datacenter: "dc1".into(), node: "Ash".into(), ..HostIdentity::default() };
         let prover = |key: &Arc<HostKey>, kind| HostProver {
+            displaced: Arc::default(),
             key: key.clone(),
             kind,
             authorities: Vec::from_iter(authority_key(&authority.certificate)),

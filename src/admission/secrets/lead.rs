@@ -12,13 +12,17 @@ use super::{keeper::Keeper, overview::Overview};
 use crate::{
     admit::{now_or_latest, propose},
     context::Context,
-    decide::secrets::next_write,
+    decide::{
+        progress::Progress,
+        secrets::{missing_replication_token, needs_new_key, new_seed, next_write},
+    },
 };
 use lictor_catalog::{
-    Catalog, HostWrite, RotationStep, SecretsWrite, SharedSecrets, Subscribe, Table, Watcher,
+    AclRow, AclWrite, Catalog, Command, HostWrite, RotationStep, SecretsWrite, SharedSecrets, Subscribe,
+    Table, Watcher,
 };
 use lictor_cluster::{Server, now};
-use lictor_gossip::Kind;
+use lictor_gossip::{Kind, Status};
 use lictor_io::{problems::Code, random};
 use lictor_rpc::KeyStep;
 
@@ -65,11 +69,19 @@ pub async fn lead(context: Arc<Context>, keeper: Arc<Keeper>, server: Arc<Server
             Ok(())
         });
 
+        if shared.is_some() && replace_deleted_token(&context, &server, &catalog).await {
+            continue;
+        }
         let write = match shared {
+            Some(shared) if has_keys(&context, &keeper, shared) && needs_new_key(&catalog, shared) => {
+                Some(SecretsWrite::ChangeKey { secret: new_seed(random::id), now: now_or_latest() })
+            }
             Some(shared) if has_keys(&context, &keeper, shared) => {
                 next_write(shared, || !overview().obstacles().is_empty(), now_or_latest(), random::id)
             }
-            None if raft.is_leader() && !context.is_in_primary() => step_to_store(&keeper, &catalog),
+            None if raft.is_leader() && !context.is_in_primary() => {
+                step_to_store(&context, &keeper, &catalog)
+            }
             _ => None,
         };
         let Some(write) = write else {
@@ -99,9 +111,35 @@ fn has_keys(context: &Context, keeper: &Keeper, shared: &SharedSecrets) -> bool 
     })
 }
 
-fn step_to_store(keeper: &Keeper, catalog: &Catalog) -> Option<SecretsWrite> {
-    let (own, latest) = (catalog.rotation(), keeper.stored().secrets.as_ref()?.rotation.clone());
-    ((own.number, own.step) < (latest.number, latest.step)).then_some(SecretsWrite::Follow(latest))
+fn step_to_store(context: &Context, keeper: &Keeper, catalog: &Catalog) -> Option<SecretsWrite> {
+    let stored = keeper.stored();
+    let secrets = stored.secrets.as_ref()?;
+    let (own, latest) = (catalog.rotation(), &secrets.rotation);
+    // After a restore, the primary datacenter repeats the number of a rotation. The secrets of this server may be outdated
+    // instead, so they must be those that the primary one announces.
+    let is_announced = || {
+        let primary = context.cluster.token_resolver().primary_datacenter();
+        let members =
+            context.wan_pool.as_ref().map(|pool| pool.members().borrow().clone()).unwrap_or_default();
+        let servers = members
+            .values()
+            .filter(|member| member.status == Status::Alive && member.tag("dc") == Some(primary));
+        servers.filter_map(|server| Some(Progress::of(server)?.number)).max() == Some(secrets.number)
+    };
+    let is_repeated = latest.step == RotationStep::Pin && own != *latest && is_announced();
+    (is_repeated || (own.number, own.step) < (latest.number, latest.step))
+        .then(|| SecretsWrite::Follow(latest.clone()))
+}
+
+/// Gives a server of another datacenter a new token of replication if its own was deleted. Returns whether one was.
+async fn replace_deleted_token(context: &Context, server: &Server, catalog: &Catalog) -> bool {
+    let Some(token) = missing_replication_token(catalog, context.datacenter(), now_or_latest(), random::id)
+    else {
+        return false;
+    };
+    let write = AclWrite::Copy { deleted: Vec::new(), rows: vec![AclRow::Token(token.into())] };
+    let _is_repeated_later = server.propose_as_leader(Command::Acl(write)).await;
+    true
 }
 
 /// `since` has the last step that this function has seen, and when that was.

@@ -10,6 +10,8 @@ use crate::{
     decide::progress::{Goal, awaited_datacenters, awaited_hosts, old_hosts},
 };
 use lictor_catalog::{ANONYMOUS, Catalog, KeyChange, RotationStep, Text};
+use lictor_cluster::now;
+use lictor_io::mutex::lock;
 
 /// The body of `/v1/acl/secrets`. It has no secret.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -56,11 +58,21 @@ pub struct ListedToken {
     pub ends: bool,
 }
 
+/// Returns the hosts of this datacenter for which the leader waits.
+pub(super) fn awaited(context: &Context, catalog: &Catalog, goal: Goal) -> Vec<Text> {
+    let members = context.cluster.members().borrow().clone();
+    let mut hosts = awaited_hosts(catalog, context.datacenter(), &members, goal);
+    if let Some(keeper) = &context.keeper {
+        lock(&keeper.patience).skip_late(&mut hosts, &members, goal, now());
+    }
+    hosts
+}
+
 impl Overview {
     pub fn new(context: &Context, catalog: &Catalog) -> Overview {
         let Some(keeper) = &context.keeper else { return Overview::default() };
-        let (members, stored) = (context.cluster.members().borrow().clone(), keeper.stored());
-        let hosts = |goal| awaited_hosts(catalog, context.datacenter(), &members, goal);
+        let stored = keeper.stored();
+        let hosts = |goal| awaited(context, catalog, goal);
         let mut overview = Overview { invited: true, index: catalog.index(), ..Overview::default() };
         let Some(authority) = catalog.agents_authority().filter(|_| context.is_in_primary()) else {
             overview.awaited_hosts =

@@ -1,7 +1,12 @@
 //! The file in which an invited agent keeps what it has fetched from the servers. It replaces parts of the configuration,
 //! which the agent cannot write.
 
-use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::Path,
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +34,9 @@ pub struct Stored {
     pub(super) replication_token: Secret,
     /// The last known servers of the primary datacenter, on a server of another one.
     pub(super) primary_servers: BTreeSet<SocketAddr>,
+    /// The gossip addresses of some client agents, by their names. They can say where the servers are.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) neighbours: BTreeMap<Text, SocketAddr>,
 }
 
 impl Stored {
@@ -55,8 +63,10 @@ impl Stored {
         Some(authorities(secrets).map(|pem| &**pem).collect())
     }
 
-    /// Replaces the authorities of `ca_file`, if there has been a rotation.
+    /// Makes TLS know the keys of the servers. Also replaces the authorities of `ca_file`, if there has been a rotation.
     pub fn apply_trust(&self, tls: &Tls) {
+        let servers = self.secrets.as_ref().map(|secrets| secrets.server_keys.clone());
+        tls.automatic().known_keys.servers.store(servers.unwrap_or_default().into());
         let Some(secrets) = self.secrets.as_ref().filter(|it| it.rotation.number > 0) else { return };
         let new_authority = match secrets.rotation.step {
             RotationStep::Pin => "",

@@ -84,6 +84,16 @@ pub fn metrics(tls: &Tls) -> Option<Metric> {
     Some(Metric::gauge("consul.agent.tls.cert.expiry", help, (first - now_secs()) as f64))
 }
 
+/// Returns the time until the certificate for HTTPS from `lictor init` ends.
+pub(crate) fn https_metric(tls: &Tls) -> Option<Metric> {
+    let help = "Time until the automatic certificate for HTTPS expires, in seconds.";
+    Some(Metric::gauge(
+        "lictor.https.cert.expiry",
+        help,
+        (tls.automatic().https_end_secs()? - now_secs()) as f64,
+    ))
+}
+
 fn now_secs() -> i64 {
     i64::try_from(clock::since_1970().as_secs()).unwrap_or(i64::MAX)
 }

@@ -34,6 +34,7 @@ impl Shared {
         metrics.extend(counters.rpc_server.iter().flat_map(|counters| counters.server_metrics()));
         metrics.extend(self.settings.backups.metrics());
         metrics.extend(certificates::metrics(&self.tls));
+        metrics.extend(certificates::https_metric(&self.tls));
         metrics.extend(process_metrics(counters.start));
         metrics
     }

@@ -138,7 +138,7 @@ pub enum Token {
     Create(WithServers<token::Create>),
     /// Deletes a token
     #[command(after_help = "Example: lictor acl token delete -accessor-id 1fdd")]
-    Delete(WithServers<token::Selected>),
+    Delete(WithServers<token::Delete>),
     /// Lists all tokens
     List(WithServers<Format>),
     /// Prints a token

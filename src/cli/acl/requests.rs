@@ -71,7 +71,11 @@ pub async fn update(client: &Client, kind: Kind, id: &str, object: &Value, forma
 }
 
 pub async fn delete(client: &Client, kind: Kind, id: &str) -> Outcome {
-    let request = Request::delete(format!("{}/{id}", kind.path()));
+    delete_forced(client, kind, id, false).await
+}
+
+pub async fn delete_forced(client: &Client, kind: Kind, id: &str, is_forced: bool) -> Outcome {
+    let request = Request::delete(format!("{}/{id}", kind.path())).forced(is_forced);
     client.ok(request).await.context(&format!("Error deleting {} {id:?}", kind.name()))?;
     let (first, rest) = kind.name().split_at(1);
     print(format_args!("{}{rest} {id:?} deleted successfully", first.to_uppercase()))

@@ -235,9 +235,18 @@ pub async fn read(client: Client, Read { selected, own, expanded, format }: Read
     if expanded { format.print_expanded(&response) } else { format.print(Kind::Token, &response) }
 }
 
-pub async fn delete(client: Client, selected: Selected) -> Outcome {
+#[derive(Args)]
+pub struct Delete {
+    #[command(flatten)]
+    selected: Selected,
+    /// delete a token of a running server even if that ends its quorum or its replication
+    #[arg(long)]
+    force: bool,
+}
+
+pub async fn delete(client: Client, Delete { selected, force }: Delete) -> Outcome {
     let accessor = selected.accessor(&client, MISSING).await?;
-    requests::delete(&client, Kind::Token, &accessor).await
+    requests::delete_forced(&client, Kind::Token, &accessor, force).await
 }
 
 pub async fn clone(client: Client, CloneToken { selected, description, format }: CloneToken) -> Outcome {

@@ -35,6 +35,11 @@ pub struct Request {
 }
 
 impl Request {
+    /// Adds the parameter `force` if `is_forced` is set.
+    pub fn forced(self, is_forced: bool) -> Request {
+        if is_forced { self.with("force", "1") } else { self }
+    }
+
     pub fn get(path: impl Into<String>) -> Request {
         Request::new(Method::GET, path.into())
     }

@@ -32,6 +32,9 @@ pub struct Invite {
     /// let the servers remove each host when it leaves, or after an hour as failed; for containers and autoscaling
     #[arg(long)]
     ephemeral: bool,
+    /// DNS name of the servers, so that the invitation outlasts their addresses; needs 0.3.0 on the servers and the new hosts
+    #[arg(long, value_name = "NAME")]
+    dns_name: Option<String>,
     /// list the invitations that can be used
     #[arg(long, conflicts_with = "revoke")]
     list: bool,
@@ -95,8 +98,11 @@ pub async fn invite(client: Client, flags: Invite) -> Outcome {
         }
         body["Ephemeral"] = true.into();
     }
-    let response =
-        client.ok(Request::put("/v1/acl/invitation").body(body.to_string())).await.context(what)?;
+    let mut request = Request::put("/v1/acl/invitation").body(body.to_string());
+    if let Some(name) = &flags.dns_name {
+        request = request.with("dns-name", name);
+    }
+    let response = client.ok(request).await.context(what)?;
     response.print(&flags.output, what, |created: Invitation| print(describe(&created)))
 }
 

@@ -34,6 +34,9 @@ pub struct Remove {
     /// do not ask before -all
     #[arg(long)]
     yes: bool,
+    /// remove a running server even if its datacenter then has no quorum
+    #[arg(long)]
+    force: bool,
 }
 
 const GOSSIP: &str = "The host still knows the gossip key, so it can read gossip and appear as a member. To change the key, stop its agent, and run this with a management token:";
@@ -52,7 +55,7 @@ const DATACENTER_WAIT: Duration = Duration::from_secs(5);
 
 pub async fn remove(client: Client, flags: Remove) -> Outcome {
     match (flags.node, flags.all, flags.datacenter) {
-        (Some(node), false, datacenter) => remove_host(&client, &node, datacenter).await,
+        (Some(node), false, datacenter) => remove_host(&client, &node, datacenter, flags.force).await,
         (None, true, Some(datacenter)) => {
             remove_datacenter(&client, &datacenter.to_lowercase(), flags.yes).await
         }
@@ -60,7 +63,7 @@ pub async fn remove(client: Client, flags: Remove) -> Outcome {
     }
 }
 
-async fn remove_host(client: &Client, node: &str, datacenter: Option<String>) -> Outcome {
+async fn remove_host(client: &Client, node: &str, datacenter: Option<String>, is_forced: bool) -> Outcome {
     check_host_name("node", node).map_err(Failure::new)?;
     let known = datacenters(client).await?;
     let own = known.first().cloned().unwrap_or_default();
@@ -75,9 +78,11 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>) ->
     let peers = peers(client, datacenter).await;
     let was_peer = peers.iter().any(|peer| removal.is_named(&peer.node));
     if was_peer {
-        leave_raft(client, &removal, &peers).await?;
+        leave_raft(client, &removal, &peers, is_forced).await?;
     }
     let request = Request::delete(format!("/v1/acl/host/{datacenter}/{node}")).with("role", "1");
+    // The leader of a peer has checked its quorum already.
+    let request = request.forced(is_forced || was_peer);
     // Servers of 0.1.0 return `true` instead of the role.
     let role: Value = client.read(request).await.context("Error removing the host")?;
     let was_invited = role != false;
@@ -99,7 +104,13 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>) ->
     };
     let _status = client.send(leave().with("prune", "1")).await;
     let body = json!({"Datacenter": datacenter, "Node": node}).to_string();
-    match client.ok(Request::put("/v1/catalog/deregister").body(body)).await {
+    let deregister = || client.ok(Request::put("/v1/catalog/deregister").body(body.clone()));
+    let mut deregistered = deregister().await;
+    if was_peer && deregistered.is_err() {
+        // A client agent may have sent the request to the removed server.
+        deregistered = deregister().await;
+    }
+    match deregistered {
         Ok(_) => report(format!("Removed {node} with its services from {datacenter}.")),
         Err(error) if !ending.needs_deregistration => {
             report(format!("{datacenter} may still have the node in its catalog: {error}"))
@@ -110,6 +121,7 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>) ->
         warn_of_datacenters(client, &known).await;
     }
     if was_peer || role == "server" {
+        warn_of_invitations(client).await;
         report(SERVER);
     }
     if !ending.knows_gossip_key {
@@ -204,6 +216,17 @@ async fn remove_datacenter(client: &Client, name: &str, is_confirmed: bool) -> O
     follow_key_change(client, true, DATACENTER_GOSSIP).await
 }
 
+/// Names the open invitations that have the address of no remaining server.
+async fn warn_of_invitations(client: &Client) {
+    let open: Vec<Value> = client.read(Request::get("/v1/acl/invitations")).await.unwrap_or_default();
+    for invitation in open.iter().filter(|invitation| invitation["ServersRemoved"] == true) {
+        print_error(format_args!(
+            "Warning: all servers in the invitation {} are removed. Replace it, unless it has -dns-name.",
+            value_text(&invitation["ID"])
+        ));
+    }
+}
+
 /// Names the datacenters in which the token of a removed host may still work.
 async fn warn_of_datacenters(client: &Client, names: &[String]) {
     let warning = async |name: &String| {
@@ -235,7 +258,7 @@ async fn peers(client: &Client, datacenter: &str) -> Vec<Peer> {
     configuration["Servers"].as_array().into_iter().flatten().map(peer).collect()
 }
 
-async fn leave_raft(client: &Client, removal: &Removal, peers: &[Peer]) -> Outcome {
+async fn leave_raft(client: &Client, removal: &Removal, peers: &[Peer], is_forced: bool) -> Outcome {
     let datacenter = &removal.datacenter;
     // No host has this name, so this only checks the right, before anything changes.
     let probe = Request::delete(format!("/v1/acl/host/{datacenter}/-"));
@@ -247,7 +270,10 @@ async fn leave_raft(client: &Client, removal: &Removal, peers: &[Peer]) -> Outco
                 client.ok(request).await.context("Error choosing another leader")?;
             }
             RaftStep::RemovePeer { id } => {
-                let request = Request::delete("/v1/operator/raft/peer").with("dc", datacenter).with("id", id);
+                let request = Request::delete("/v1/operator/raft/peer")
+                    .with("dc", datacenter)
+                    .with("id", id)
+                    .forced(is_forced);
                 client.ok(request).await.context("Error removing the server from Raft")?;
             }
         }

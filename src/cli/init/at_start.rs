@@ -72,7 +72,7 @@ pub async fn join(flags: &mut Flags, config: &Config) -> Result<bool, String> {
         };
         let http_addr =
             config.agent.http_addrs.first().map(|it| reachable_address(*it).to_string()).unwrap_or_default();
-        let setup = Setup {
+        let mut setup = Setup {
             layout,
             origin: Origin::Invited(text.parse()?),
             own,
@@ -83,6 +83,7 @@ pub async fn join(flags: &mut Flags, config: &Config) -> Result<bool, String> {
             consul: None,
         };
         if let Some(before) = setup.check()? {
+            setup.find_servers().await;
             let joined = setup.create(&before).await?;
             if !conflicts.is_empty() && !has_gossip_key_of_join(config, &setup.layout) {
                 return Err(setup.take_back(&before, &describe_conflicts(&conflicts)).await);

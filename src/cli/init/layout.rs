@@ -47,6 +47,8 @@ pub const AUTHORITY: &str = "keys/ca.pem";
 pub const HOST: &str = "keys/host.json";
 pub const HOST_TOKEN: &str = "keys/host.token";
 pub const HOST_KEY: &str = "keys/host.key";
+/// The only directory of the configuration in which the agent writes.
+pub const KNOWN: &str = "keys/known";
 pub const ADMIN_TOKEN: &str = "keys/admin.token";
 /// The file in the data directory in which an agent says what it waits for.
 pub const STANDBY_FILE: &str = "standby";

@@ -114,6 +114,7 @@ async fn run(flags: Init) -> Outcome {
 
     // Write the files, or repair those of an earlier run.
     if before.is_some() {
+        setup.find_servers().await;
         match (&setup.origin, &setup.consul) {
             (Origin::Invited(line), Some(consul)) => {
                 consul.check(line, &setup.layout).await.map_err(failed)?
@@ -223,7 +224,7 @@ fn read_input() -> String {
         let line = host::read_line().unwrap_or_default();
         text += &line;
         let is_over = line.is_empty() || is_terminal && line.trim().is_empty() && text.contains("lictor1-");
-        if is_over || text.parse::<InvitationLine>().is_ok() {
+        if is_over || text.len() as u64 >= host::INPUT_BYTES_MAX || text.parse::<InvitationLine>().is_ok() {
             break;
         }
     }

@@ -13,7 +13,8 @@ use std::{
 
 use super::{
     layout::{
-        ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, KEYS, Layout, SECRETS, open_without_link,
+        ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, KEYS, KNOWN, Layout, SECRETS,
+        open_without_link,
     },
     user::User,
 };
@@ -27,6 +28,7 @@ const STICKY: u32 = 0o1000;
 /// the rest.
 pub fn apply(layout: &Layout, agent: Option<User>) -> Result<(), String> {
     let root = agent.map(|_| User::ROOT);
+    atomic_file::create_directory(&layout.file(KNOWN))?;
     for (name, mode, owner) in [
         (KEYS, 0o755, root),
         (AUTHORITY, 0o644, root),
@@ -35,6 +37,7 @@ pub fn apply(layout: &Layout, agent: Option<User>) -> Result<(), String> {
         (ADMIN_TOKEN, 0o600, root),
         (SECRETS, 0o600, agent),
         (HOST_KEY, 0o600, agent),
+        (KNOWN, 0o700, agent),
     ] {
         change(&layout.file(name), |_| mode, owner)?;
     }

@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     layout::{
-        ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, HTTPS, KEYS, Layout, OWN_CONFIG, SECRETS,
+        ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, HTTPS, KEYS, KNOWN, Layout, OWN_CONFIG,
+        SECRETS,
     },
     servers::{Servers, own_client},
     setup::entries,
@@ -305,6 +306,7 @@ fn remove_config(layout: &Layout) -> Result<(), String> {
     for name in [HTTPS, SECRETS, HOST_TOKEN, HOST_KEY, AUTHORITY, CONFIG, HOST] {
         atomic_file::remove(&layout.file(name))?;
     }
+    let _may_be_missing = fs::remove_dir_all(layout.file(KNOWN));
     // The directory stays if it has `admin.token`.
     let _is_gone = fs::remove_dir(layout.file(KEYS));
     report(format!("Removed the files of `lictor init` in {}.", layout.config.display()));

@@ -10,14 +10,16 @@ use uuid::Uuid;
 
 use super::{
     consul::ConsulAgent,
-    layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, HostFile, KEYS, Layout, SECRETS},
+    layout::{
+        ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, HostFile, KEYS, KNOWN, Layout, SECRETS,
+    },
     permissions::{self, set_mode},
     render::{self, KeptTokens, Own},
     user::User,
 };
 use crate::{
     agent::address::{self, ADDRESS_FILE},
-    output::report,
+    output::{print_error, report},
 };
 use lictor_admission::{
     InvitationLine, SEED_FILE, SNAPSHOT_FILE, Seed,
@@ -90,6 +92,18 @@ pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> {
 impl Setup {
     fn invitation(&self) -> Uuid {
         if let Origin::Invited(line) = &self.origin { Invitation::id_of(line.secret) } else { Uuid::nil() }
+    }
+
+    /// Looks up the DNS name of the invitation, if it has one.
+    pub async fn find_servers(&mut self) {
+        if let Origin::Invited(line) = &mut self.origin
+            && let Err(error) = line.resolve().await
+        {
+            let name = line.dns_name.as_deref().unwrap_or_default();
+            print_error(format_args!(
+                "Using the addresses in the invitation, because {name} does not resolve: {error}"
+            ));
+        }
     }
 
     /// Returns the address to which the agent binds, unless it chooses one.
@@ -287,7 +301,12 @@ impl Setup {
                 let bytes = fs::read(path).map_err(atomic_file::with_path(path))?;
                 let (_, catalog) = read_archive(&bytes[..], SNAPSHOT_BYTES_MAX)
                     .map_err(|error| format!("{}: {error}", path.display()))?;
-                let authority = catalog.agents_authority().filter(|_| catalog.has_invited_server(datacenter));
+                // The token of the only server may have been deleted.
+                let mut hosts = catalog.tokens().filter_map(|token| token.host.as_deref());
+                let has_server =
+                    hosts.any(|host| host.is_server && host.datacenter.eq_ignore_ascii_case(datacenter));
+                let authority =
+                    catalog.agents_authority().filter(|authority| has_server && !authority.key.0.is_empty());
                 let authority = authority.ok_or_else(|| {
                     format!("{}: expected a snapshot of the primary datacenter {datacenter}, which `lictor init` has created. If it has another name, see -datacenter. Any other datacenter starts with a new invitation, and then `lictor snapshot restore`", path.display())
                 })?;
@@ -341,7 +360,7 @@ impl Setup {
 
     fn remove_except_token(&self, before: &Before) {
         let Layout { config, data } = &self.layout;
-        let own = [SECRETS, AUTHORITY].map(|name| self.layout.file(name));
+        let own = [SECRETS, AUTHORITY, KNOWN].map(|name| self.layout.file(name));
         let admin_token = self.layout.file(ADMIN_TOKEN);
         let _is_restored = match &before.former_token {
             Some(former) => fs::rename(former, admin_token),

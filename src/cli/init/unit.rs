@@ -30,11 +30,12 @@ const FURTHER_UNITS: [(&str, &str); 3] = [
     ("lictor-wait-online.service", include_str!("lictor-wait-online.service")),
 ];
 /// The settings that an operator's unit needs, each with its section, and the start of its line in the example.
-const NEEDED: [(&str, &str); 5] = [
+const NEEDED: [(&str, &str); 6] = [
     ("Unit", "StartLimitIntervalSec=0"),
     ("Unit", "Wants=lictor-"),
     ("Service", "FileDescriptorStoreMax="),
     ("Service", "NotifyAccess="),
+    ("Service", "ReadWritePaths=-/etc/lictor.d/keys/known"),
     ("Service", "ExecStopPost=-/bin/sh -c 'case"),
 ];
 /// The directory with a link for each unit that starts at a boot.

@@ -18,6 +18,9 @@ pub struct RemovePeer {
     /// ID of the server
     #[arg(long)]
     id: Option<String>,
+    /// remove a running server even if its datacenter then has no quorum
+    #[arg(long)]
+    force: bool,
 }
 
 #[derive(Args)]
@@ -68,7 +71,7 @@ fn lines(servers: &[Server]) -> Vec<String> {
     [head.to_string()].into_iter().chain(lines).collect()
 }
 
-pub async fn remove_peer(client: Client, RemovePeer { address, id }: RemovePeer) -> Outcome {
+pub async fn remove_peer(client: Client, RemovePeer { address, id, force }: RemovePeer) -> Outcome {
     let (name, value) = match (address.filter(is_set), id.filter(is_set)) {
         (Some(address), None) => ("address", address),
         (None, Some(id)) => ("id", id),
@@ -78,7 +81,7 @@ pub async fn remove_peer(client: Client, RemovePeer { address, id }: RemovePeer)
         }
         _ => return Err(Failure::new("Error removing peer: cannot give both an address and id")),
     };
-    let request = Request::delete("/v1/operator/raft/peer").with(name, &value);
+    let request = Request::delete("/v1/operator/raft/peer").with(name, &value).forced(force);
     client.ok(request).await.context("Error removing peer")?;
     print(format_args!("Removed peer with {name} {value:?}"))
 }

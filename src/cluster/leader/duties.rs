@@ -30,6 +30,7 @@ use super::{
     virtual_range::store_virtual_range,
     voters_task::VotersTask,
 };
+use crate::agreed_date::AgreedDate;
 use crate::{proxy_streams::ProxyStreams, tokens::acls::AclSettings};
 use lictor_catalog::{ANONYMOUS, Subscribe, VirtualRange};
 use lictor_gossip::Members;
@@ -42,6 +43,7 @@ use lictor_raft::{Leadership, Raft};
 /// Tasks that run only while this server leads. Clones share the same state, which is empty under another leader.
 #[derive(Clone)]
 pub struct Duties {
+    pub date: AgreedDate,
     pub member_sync: MemberSync,
     pub expiry: ExpiryTask,
     pub voters: VotersTask,
@@ -106,6 +108,7 @@ impl Duties {
             voters,
             acls,
             from_primary: None,
+            date: AgreedDate::default(),
             authority: Arc::default(),
             virtual_range: Arc::default(),
             entries: Arc::default(),
@@ -136,7 +139,8 @@ impl Duties {
                         }
                     }
                     Role::Leader { term } => {
-                        let term = Term::supervised(raft.clone(), term, self.supervisor.clone());
+                        let term = Term::supervised(raft.clone(), term, self.supervisor.clone())
+                            .with_date(self.date.clone());
                         self.lead(&raft, &term, &members, &ready, &ended).await;
                     }
                 }

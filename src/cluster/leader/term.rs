@@ -2,6 +2,7 @@
 
 use std::{mem::discriminant, sync::Arc};
 
+use crate::agreed_date::AgreedDate;
 use lictor_catalog::{Catalog, Command, Key, Reply, Subscribe, Subscription, Topic, fold};
 use lictor_io::{
     problems::Code,
@@ -19,6 +20,7 @@ pub struct Term {
     supervisor: Supervisor,
     /// Receives the result of each write, so that no duty can fail unnoticed.
     writes: Job,
+    date: AgreedDate,
 }
 
 impl Term {
@@ -28,7 +30,22 @@ impl Term {
 
     /// Returns the leadership for the duties, which repeat what fails.
     pub fn supervised(raft: Raft, number: u64, supervisor: Supervisor) -> Term {
-        Term { raft, number, writes: supervisor.job(Code::LeaderWritesFail), supervisor }
+        Term {
+            raft,
+            number,
+            writes: supervisor.job(Code::LeaderWritesFail),
+            supervisor,
+            date: AgreedDate::default(),
+        }
+    }
+
+    pub(crate) fn with_date(self, date: AgreedDate) -> Term {
+        Term { date, ..self }
+    }
+
+    /// Returns whether the clocks of a majority agree with a current reading of this one.
+    pub(crate) fn confirms(&self, unix_secs: i64) -> bool {
+        self.date.confirms(unix_secs) || self.other_voters().is_empty()
     }
 
     /// Returns a job for a duty that can fail in other ways than by a write.

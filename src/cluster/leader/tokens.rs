@@ -42,14 +42,17 @@ async fn create_initial_token(term: &Term, secret: Secret) {
     }
 }
 
-/// Deletes tokens when they expire. With `only_local`, the primary datacenter deletes the global ones.
+/// Deletes tokens when they expire, if most voters agree on the date.
+/// With `only_local`, the primary datacenter deletes the global ones.
 pub async fn delete_expired_tokens(term: Term, only_local: bool) {
     let mut watcher = Watcher::new(&term, vec![Topic::Acl(Table::AclTokens), Topic::Everything]);
     loop {
-        match time_until(term.catalog().next_token_expiry(only_local), now()) {
+        let now = now();
+        match time_until(term.catalog().next_token_expiry(only_local), now) {
             None => drop(watcher.changed().await),
+            Some(Duration::ZERO) if !term.confirms((now / 1_000_000_000).cast_signed()) => {}
             Some(Duration::ZERO) => {
-                let expire = AclWrite::ExpireTokens { now: now(), only_local };
+                let expire = AclWrite::ExpireTokens { now, only_local };
                 if let Err(refusal) = propose(&term, Command::Acl(expire)).await {
                     tracing::error!(%refusal, "cannot delete the expired tokens");
                 }

@@ -259,7 +259,7 @@ impl Bootstrap {
         let alive = founders.iter().copied();
         let mut candidates = alive.clone().filter(|(_, server)| server.bootstrap_expect > 0);
         let Some((first_id, first)) = candidates.next() else {
-            return Err("no server has data or may create the datacenter: set bootstrap_expect".into());
+            return Err("no server has data or may create the datacenter: run `lictor join` with a running server, or for a new datacenter set bootstrap_expect".into());
         };
         let expected = first.bootstrap_expect;
         if let Some((_, other)) = candidates.find(|(_, server)| server.bootstrap_expect != expected) {

@@ -20,6 +20,7 @@ mod last_contacts;
 pub(super) mod metrics;
 pub(super) mod operator;
 mod permitted;
+pub(crate) mod quorum;
 mod read_replica;
 pub(super) mod reports;
 mod sign;
@@ -111,6 +112,8 @@ pub struct Server {
     left_out: watch::Sender<BTreeSet<Key>>,
     /// The servers whose clock differs, with the seconds that it is ahead. Empty unless this server leads.
     wrong_clocks: Mutex<Vec<(Text, i64)>>,
+    /// Is held from the check of a server's removal until its write.
+    removals: Arc<tokio::sync::Mutex<()>>,
     absences: Mutex<absences::Absences>,
     last_contacts: Mutex<last_contacts::LastContacts>,
     pub(super) write_durations: WriteDurations,
@@ -185,6 +188,7 @@ impl Server {
             supervisor: setup.supervisor.clone(),
             left_out: watch::Sender::default(),
             wrong_clocks: Mutex::default(),
+            removals: Arc::default(),
             absences: Mutex::default(),
             last_contacts: Mutex::default(),
             write_durations: WriteDurations::default(),

@@ -33,6 +33,23 @@ impl PeerName<'_> {
 }
 
 impl super::Server {
+    /// Waits until no other server is being removed. Each removal has time limits of its own.
+    pub async fn removal_turn(&self) -> tokio::sync::OwnedMutexGuard<()> {
+        self.removals.clone().lock_owned().await
+    }
+
+    /// Works like [`Self::remove_peer`], but refuses to end a working quorum.
+    pub async fn remove_spare_peer(&self, name: PeerName<'_>) -> Result<(), Failure> {
+        let _turn = self.removal_turn().await;
+        let peers = self.peers_by_node();
+        let id = removable(&peers, self.raft.id(), name).ok();
+        if let Some(server) = peers.iter().find(|server| Some(server.id) == id) {
+            let checked = self.voters().await.check_departure(&server.peer.name);
+            checked.map_err(|error| Failure::Other(error.to_string()))?;
+        }
+        self.remove_peer(name).await
+    }
+
     /// Removes a server from the Raft configuration. If it is still alive, the leader soon adds it again. If it has
     /// failed, it is also removed from the gossip pool and the catalog, even if it is no longer a peer.
     ///

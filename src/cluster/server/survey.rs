@@ -1,5 +1,6 @@
 //! Compares a server with the others, without I/O: their clocks, whether they have a leader, and their proxies.
 
+use crate::agreed_date::CLOCK_DIFFERENCE_SECS_MAX;
 use lictor_catalog::Text;
 use lictor_rpc::Report;
 
@@ -13,14 +14,20 @@ pub(super) struct Surveyed {
     pub report: Option<Report>,
 }
 
-/// Largest difference between two clocks that is no problem, in seconds. New certificates are backdated by as much.
-const CLOCK_DIFFERENCE_SECS_MAX: u64 = 60;
 /// Number of proxies without an agent that a server keeps, however few the other servers have.
 pub(super) const PROXIES_KEPT: usize = 16;
 /// Share of the average number of proxies beyond which a server asks some to move, in percent.
 const SHARE_PERCENT_MAX: usize = 110;
 
 impl Survey {
+    /// Returns whether a majority of the voters has this date.
+    pub fn agrees_on(&self, unix_secs: i64) -> bool {
+        let voters = self.0.iter().filter(|server| server.votes);
+        let clocks = voters.clone().filter_map(|server| server.report?.unix_secs);
+        2 * clocks.filter(|secs| secs.abs_diff(unix_secs) <= CLOCK_DIFFERENCE_SECS_MAX).count()
+            > voters.count()
+    }
+
     /// Returns the servers whose clock differs from those of most others, with the number of seconds that it is ahead.
     pub fn wrong_clocks(&self) -> Vec<(Text, i64)> {
         let clocks = Vec::from_iter(self.0.iter().filter_map(|it| Some((&it.name, it.report?.unix_secs?))));

@@ -6,16 +6,18 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::quorum::Voters;
 use super::{
     Server,
     survey::{PROXIES_KEPT, Survey, Surveyed},
 };
+use crate::leader::Term;
 use crate::{
     leader::unix_secs,
     server_member::{has_grpc_port, server_members},
 };
 use lictor_catalog::{Text, fold_key};
-use lictor_io::mutex::lock;
+use lictor_io::{clock, mutex::lock};
 use lictor_rpc::Report;
 
 /// Pause between two surveys.
@@ -64,7 +66,12 @@ impl Server {
             }
             let is_lost = led_at.elapsed() >= LEADER_WAIT;
             let is_needed = is_lost || self.raft.is_leader() || streams.count() > PROXIES_KEPT;
+            let start = Instant::now();
+            let start_secs = clock::utc().timestamp();
             let survey = if is_needed { self.survey().await } else { Survey(Vec::new()) };
+            if survey.agrees_on(start_secs) {
+                self.duties.date.set(start_secs, start);
+            }
             *lock(&self.wrong_clocks) =
                 if self.raft.is_leader() { survey.wrong_clocks() } else { Vec::new() };
             let has_leader = self.raft.leader().is_some();
@@ -73,6 +80,30 @@ impl Server {
                 streams.ask_to_move(survey.excess(streams.count()).min(MOVES_MAX), Instant::now());
             }
         }
+    }
+
+    /// Returns whether this server leads, and the clocks of a majority agree with a current reading of its own.
+    pub fn confirms_date(&self, unix_secs: i64) -> bool {
+        Term::current(&self.raft)
+            .is_some_and(|term| term.with_date(self.duties.date.clone()).confirms(unix_secs))
+    }
+
+    /// Asks the voters whether they are alive. Gossip would notice a failure only after some seconds.
+    pub async fn voters(&self) -> Voters {
+        let Survey(servers) = self.survey().await;
+        let members = self.members.borrow().clone();
+        // That version sends no report.
+        let is_old = |name: &Text| {
+            let member = members.get(&fold_key(name));
+            member
+                .is_some_and(|member| member.status.is_present() && member.tag_or_empty("lictor") == "0.1.0")
+        };
+        let voters = servers.iter().filter(|server| server.votes);
+        Voters(
+            voters
+                .map(|server| (server.name.clone(), server.report.is_some() || is_old(&server.name)))
+                .collect(),
+        )
     }
 
     async fn survey(&self) -> Survey {

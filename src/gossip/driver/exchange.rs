@@ -96,6 +96,7 @@ impl Driver {
         self.shared.traffic.streams_in.add(1);
         let (seal, traffic, chunks) =
             (Arc::clone(&self.seal), Arc::clone(&self.shared.traffic), Arc::clone(&self.served_chunks));
+        let visitors = self.shared.visitors.get().cloned();
         let (incoming_sender, deadline) = (self.incoming_sender.clone(), self.stream_timeout);
         self.tasks.spawn_boxed(async move {
             let _permit = permit;
@@ -103,7 +104,13 @@ impl Driver {
                 tcp.set_nodelay()?;
                 let mut stream = Stream { tcp, seal, traffic, chunks };
                 let mut request = Direction::request();
-                let plain = stream.read(&mut request, REQUEST_BYTES_MAX).await?;
+                let plain = match stream.read(&mut request, REQUEST_BYTES_MAX).await {
+                    Err(StreamError::Visit) => {
+                        let _is_closed = visitors.map(|visitors| visitors.try_send((stream.tcp, from)));
+                        return Ok(());
+                    }
+                    plain => plain?,
+                };
                 let (reply, result) = oneshot::channel();
                 let incoming = Incoming { from, plain, reply };
                 incoming_sender.send(incoming).await.map_err(|_| StreamError::Closed)?;
@@ -127,7 +134,7 @@ impl Driver {
             }
         }
         match outcome {
-            Ok(()) | Err(StreamError::Closed) => {}
+            Ok(()) | Err(StreamError::Closed | StreamError::Visit) => {}
             Err(StreamError::Rejected(error)) => self.reject(error, from),
             Err(StreamError::Io(_)) => self.shared.traffic.streams_broken.add(1),
         }

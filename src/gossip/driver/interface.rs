@@ -3,17 +3,17 @@
 use std::{
     net::SocketAddr,
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
 };
 
-use tokio::sync::{broadcast, oneshot, watch};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use crate::{
     BindError, Control, Counters, Key, Members, Operation, Report, Tags, TooLarge, Traffic, UnknownMember,
     UserEvent, settings,
 };
 use lictor_catalog::{Coordinate, Network, Text};
-use lictor_io::supervisor::Supervisor;
+use lictor_io::{net::Stream, supervisor::Supervisor};
 
 /// Settings of a pool and its sockets.
 #[derive(Clone, Debug)]
@@ -105,6 +105,7 @@ pub(crate) struct Shared {
     pub traffic: Arc<Traffic>,
     pub supervisor: Supervisor,
     pub local: SocketAddr,
+    pub visitors: OnceLock<mpsc::Sender<(Stream, SocketAddr)>>,
 }
 
 /// Maximum number of events that a slow subscriber may be behind. Older events are lost, and the subscriber

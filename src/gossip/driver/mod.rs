@@ -56,6 +56,7 @@ use lictor_io::{
     problems::Code,
     supervisor::{Cause, Job},
 };
+pub use stream::VISIT;
 
 /// Maximum size of a packet including encryption. It is small enough to avoid IP fragmentation.
 const PACKET_BYTES_MAX: usize = 1400;
@@ -193,6 +194,7 @@ impl Driver {
         let (ended, ended_receiver) = watch::channel(None);
         let (admitted, is_admitted) = watch::channel(false);
         let shared = Arc::new(Shared {
+            visitors: Default::default(),
             admitted: is_admitted,
             events: broadcast::channel(EVENTS_MAX).0,
             members: members_receiver,

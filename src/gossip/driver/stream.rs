@@ -43,7 +43,12 @@ pub enum StreamError {
     Rejected(#[from] OpenError),
     #[error("the connection was closed without a response")]
     Closed,
+    #[error("the connection is not one of gossip")]
+    Visit,
 }
+
+/// The first bytes of a connection for [`Pool::visitors`](crate::Pool::visitors). As a length, they would be too large.
+pub const VISIT: [u8; LENGTH_BYTES] = *b"host";
 
 const LAST: u32 = 1 << 31;
 const LENGTH_BYTES: usize = 4;
@@ -86,6 +91,9 @@ impl Stream {
                 }
                 read => read?,
             };
+            if head == VISIT && taken.is_none() {
+                return Err(StreamError::Visit);
+            }
             let head = u32::from_be_bytes(head);
             let (length, last) = ((head & !LAST) as usize, head & LAST != 0);
             if length > CHUNK_SEALED_BYTES_MAX || all.len() + length > bytes_max + CHUNK_SEALED_BYTES_MAX {

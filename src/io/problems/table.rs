@@ -296,11 +296,15 @@ table! {
             "raise LimitNOFILE, or give the checks longer intervals and shorter timeouts";
     }
 
-    /// The [clock](../certificates.md#wrong-clocks) of a server differs from those of most others by more than a minute.
+    /// The [clock](../certificates.md#wrong-clocks) of a server differs from those of most others by more than a minute, or that
+    /// of an invited host is months behind.
     ClockDiffers = "clock_differs", Problem, is_counted: true {
         ClockDiffers = "clock_differs",
             "the clock of this server differs from those of the others",
             "synchronize the clocks of the servers";
+        ClockBehind = "clock_behind",
+            "the certificate of this agent was signed months after the current date, so the clock of this host is probably behind",
+            "set the clock, for example with NTP. Encrypted recursors need it, so give NTP an IP address";
     }
 
     /// A TLS certificate of an agent, or an intermediate one in its file, has expired.

@@ -81,7 +81,7 @@ const OUTAGES: [Kind; 24] = [
 ];
 
 /// Faults that change hosts or data. No other fault affects the same datacenter at the same time.
-const CHANGES: [Kind; 11] = [
+const CHANGES: [Kind; 12] = [
     |choice| Fault::ChangeAddress(choice.servers.clone()),
     |choice| Fault::RollBack(vec![choice.host()]),
     |choice| Fault::Restore(choice.host()),
@@ -98,14 +98,12 @@ const CHANGES: [Kind; 11] = [
     |choice| Fault::Syncs(vec![choice.servers[0]], Syncs::Take(choice.random.u64(500..=3000))),
     |choice| Fault::RestartInOrder(choice.group()),
     |choice| Fault::Reboot(choice.host()),
+    |choice| Fault::Wipe(vec![choice.host()]),
 ];
 
 /// Changes that only hosts which were secured by hand allow. An invited host needs a new invitation instead.
-const CHANGES_BY_HAND: [Kind; 3] = [
-    |choice| Fault::Rename(choice.host()),
-    |choice| Fault::Wipe(vec![choice.host()]),
-    |choice| Fault::Wipe(choice.servers.clone()),
-];
+const CHANGES_BY_HAND: [Kind; 2] =
+    [|choice| Fault::Rename(choice.host()), |choice| Fault::Wipe(choice.servers.clone())];
 
 /// Faults of tokens, clocks and identities, and storms. No other fault accompanies them.
 const MISTAKES: [Kind; 8] = [

@@ -328,12 +328,12 @@ impl Model {
         is_reliable(at) && reached.iter().any(|other| *other != at) && reached.iter().any(has_met)
     }
 
-    /// Returns whether the gossip keys may change while an agent cannot fetch or save them.
+    /// Returns whether the gossip keys may change while an agent cannot fetch them.
     fn may_miss_key(&self, at: usize) -> bool {
         let host = &self.facts.hosts[at];
         self.has(Suspension::KeysChange)
             && !self.facts.majority(&host.datacenter).is_empty()
-            && (!host.is_well() || self.facts.reach(at) == Reach::None)
+            && (!host.has_good_network() || host.lacks_connections || self.facts.reach(at) == Reach::None)
     }
 
     fn has(&self, suspension: Suspension) -> bool {

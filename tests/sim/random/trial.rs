@@ -87,10 +87,8 @@ impl Trial<'_> {
             self.chores.push(Chore::key(self.world));
         }
         let mut suspensions = Vec::from_iter(faults.iter().flat_map(|fault| fault.suspensions(self.world)));
-        let lacks_descriptors = faults.iter().any(|fault| matches!(fault, Fault::NoDescriptors(_)));
         if (self.setup.removes_host || self.setup.rotates)
             && !Exception::NewKeysWithLostData.excuses(!keeps_secrets(self.world, faults))
-            && !Exception::NewKeysWithoutDescriptors.excuses(lacks_descriptors)
         {
             self.chores.extend(self.setup.removes_host.then(|| Chore::removal(self.world)));
             self.chores.extend(self.setup.rotates.then(|| Chore::rotation(self.world)));
@@ -237,9 +235,9 @@ pub fn clients<'a>(world: &World, round: &'a Round, faults: &[Fault], random: &m
 
 /// Returns whether the catalog and all tokens stay as they are.
 fn keeps_secrets(world: &World, faults: &[Fault]) -> bool {
-    faults
-        .iter()
-        .all(|fault| fault.keeps_data() && fault.of_token().is_none() && fault.loses_writes(world).is_none())
+    faults.iter().all(|fault| {
+        !matches!(fault, Fault::Lose(_)) && fault.of_token().is_none() && fault.loses_writes(world).is_none()
+    })
 }
 
 fn uses_token(faults: &[Fault], user: User) -> bool {

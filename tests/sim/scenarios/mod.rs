@@ -45,8 +45,10 @@ mod servers;
 mod sessions;
 mod sick_leader;
 mod simulator;
+mod slips;
 mod sources;
 mod status;
+mod stranded;
 mod supervision;
 mod templated_policies;
 mod too_few_healthy;
@@ -100,6 +102,8 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     simulator::SCENARIOS,
     sources::SCENARIOS,
     status::SCENARIOS,
+    slips::SCENARIOS,
+    stranded::SCENARIOS,
     supervision::SCENARIOS,
     templated_policies::SCENARIOS,
     too_few_healthy::SCENARIOS,

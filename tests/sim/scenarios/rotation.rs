@@ -241,7 +241,9 @@ fn hosts_that_were_off_catch_up_or_say_what_they_need() {
     let mut fen = Site::joined("fen", &[&oak.invite(&["-datacenter=dc2"])]);
     sleep(5);
     (yew.agent, ash.agent, fen.agent) = (None, None, None);
+    // A host of 0.2.0 has not saved the keys of the servers.
     fir.empty_data();
+    fs::remove_dir_all(fir.folder.join("keys/known")).unwrap();
     rotate(&oak);
 
     [&mut yew, &mut ash, &mut fen].into_iter().for_each(Site::restart);

@@ -1,6 +1,8 @@
 //! Passes the secrets of this agent on to TLS, the tokens and gossip, saves them, and announces how far the agent is.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+
+use tokio::time::timeout;
 
 use super::{FollowedPool, Follower, SPREAD_PER_MEMBER};
 use crate::{
@@ -8,18 +10,29 @@ use crate::{
     decide::progress::{self, Progress, Stage, TAG},
     secrets::{
         fetch::Fetcher,
+        keeper::Keeper,
+        overview::awaited,
         stored::{Stored, authorities},
     },
 };
 use lictor_catalog::{RotationStep, Secret, Subscribe, Text};
 use lictor_cluster::now;
-use lictor_gossip::{Control, Kind};
-use lictor_io::{mutex::lock, task::spawn_blocking};
+use lictor_gossip::{Control, Kind, Member, Status};
+use lictor_io::{
+    mutex::lock,
+    task::{spawn, spawn_blocking},
+};
 use lictor_rpc::{HostSecrets, KeyStep};
 
 /// How long an agent still proves its record after a host with 0.1.0 was invited. Members that still require proofs would
 /// otherwise ignore the record that announces this change.
 const LAST_PROOFS: Duration = Duration::from_secs(5);
+
+/// Time for which each round waits for the disk.
+const SAVE_WAIT: Duration = Duration::from_millis(100);
+
+/// Number of members that a host remembers, to ask them for the servers.
+const NEIGHBOURS_MAX: usize = 8;
 
 impl Follower {
     /// Changes the stored state, and passes the change on to TLS, the tokens and gossip.
@@ -80,6 +93,7 @@ impl Follower {
             self.store(|it| {
                 *it = Stored {
                     secrets: it.secrets.take(),
+                    neighbours: std::mem::take(&mut it.neighbours),
                     requires_proofs,
                     token,
                     replication_token,
@@ -87,6 +101,9 @@ impl Follower {
                 }
             })
             .await;
+        }
+        if let Some(neighbours) = self.new_neighbours(&stored) {
+            self.store(|stored| stored.neighbours = neighbours).await;
         }
         self.save().await;
 
@@ -112,7 +129,12 @@ impl Follower {
     fn usable_tokens(&self, stored: &Stored, secrets: &HostSecrets) -> (Secret, Secret) {
         let mut tokens = (stored.token.clone(), stored.replication_token.clone());
         if secrets.rotation.number == 0 {
-            return tokens;
+            let is_issued_again = secrets.is_replication_new;
+            return if is_issued_again {
+                (secrets.token.clone(), secrets.replication_token.clone())
+            } else {
+                tokens
+            };
         }
         let cluster = &self.fetcher.context.cluster;
         let catalog = cluster.raft().map(|raft| raft.catalog());
@@ -144,19 +166,61 @@ impl Follower {
                 .is_none_or(|raft| progress::has_followed(&raft.catalog(), secrets, has_mesh))
     }
 
+    /// Saves the state in the background, because the keys must also change while the disk hangs.
     async fn save(&mut self) {
-        let stored = self.fetcher.keeper.stored();
-        if Arc::ptr_eq(&stored, &self.saved) {
+        let keeper = self.fetcher.keeper.clone();
+        let current = keeper.stored();
+        if Arc::ptr_eq(&current, &self.saved) {
             return;
         }
-        let (data_dir, content) = (self.fetcher.context.data_dir.clone(), stored.clone());
-        let written = spawn_blocking(move || data_dir.map_or(Ok(()), |folder| content.write(&folder))).await;
+        let data_dir = self.fetcher.context.data_dir.clone();
+        let (stored, mut write) = self.saving.take().unwrap_or_else(|| {
+            let content = current.clone();
+            let write = spawn_blocking(move || write_files(&keeper, &content, data_dir));
+            (current, spawn(async { write.await.map_err(|error| error.to_string()).flatten() }))
+        });
+        let Ok(written) = timeout(SAVE_WAIT, &mut write).await else {
+            self.saving = Some((stored, write));
+            return self.saves.failed("the disk does not respond");
+        };
         let result = written.map_err(|error| error.to_string()).flatten();
         self.saves.report(&result);
         if result.is_ok() {
             self.saved = stored;
         }
     }
+
+    /// Returns other members to remember, if at most half of the remembered ones are left, and there are more.
+    fn new_neighbours(&self, stored: &Stored) -> Option<BTreeMap<Text, SocketAddr>> {
+        let cluster = &self.fetcher.context.cluster;
+        let members = cluster.members().borrow().clone();
+        let is_useful = |member: &Member| {
+            member.status == Status::Alive
+                && !member.is_server()
+                && member.name != cluster.identity().node_name
+        };
+        let remaining = stored.neighbours.iter().filter(|(name, address)| {
+            members.get(*name).is_some_and(|member| is_useful(member) && member.address == **address)
+        });
+        let remaining =
+            Some(remaining.count()).filter(|count| *count <= NEIGHBOURS_MAX / 2 && !self.is_lost())?;
+        let chosen =
+            fastrand::choose_multiple(members.iter().filter(|(_, member)| is_useful(member)), NEIGHBOURS_MAX);
+        (chosen.len() > remaining)
+            .then(|| chosen.into_iter().map(|(name, member)| (name.clone(), member.address)).collect())
+    }
+}
+
+fn write_files(keeper: &Keeper, stored: &Stored, data_dir: Option<PathBuf>) -> Result<(), String> {
+    if let Some(Err(error)) =
+        stored.secrets.as_ref().map(|secrets| keeper.known_servers.write(&secrets.server_keys))
+    {
+        tracing::info!(
+            error,
+            "cannot save the keys of the servers; with an empty data directory, this host may need ca.pem"
+        );
+    }
+    data_dir.map_or(Ok(()), |folder| stored.write(&folder))
 }
 
 impl FollowedPool {
@@ -172,8 +236,7 @@ impl FollowedPool {
 /// Returns whether this server leads a datacenter that awaits none of its hosts.
 fn speaks_for_datacenter(context: &Context, secrets: &HostSecrets) -> bool {
     let Some(raft) = context.cluster.raft().filter(|raft| raft.is_leader()) else { return false };
-    let (members, goal) = (context.cluster.members().borrow().clone(), secrets.into());
-    progress::awaited_hosts(&raft.catalog(), context.datacenter(), &members, goal).is_empty()
+    awaited(context, &raft.catalog(), secrets.into()).is_empty()
 }
 
 /// Returns the values from which the [`Control`] of a pool is built.

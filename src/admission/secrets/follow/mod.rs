@@ -33,6 +33,8 @@ struct Follower {
     pools: Vec<FollowedPool>,
     /// The content of the file. It differs from that of the keeper until it is saved.
     saved: Arc<Stored>,
+    /// The state that is being saved, and the result of that.
+    saving: Option<(Arc<Stored>, Write)>,
     /// Whether the credential is that of the authority that signs now.
     has_credential: bool,
     attempts: u32,
@@ -47,6 +49,8 @@ struct Follower {
     fetches: Job,
     saves: Job,
 }
+
+type Write = tokio::task::JoinHandle<Result<(), String>>;
 
 struct FollowedPool {
     kind: Kind,
@@ -69,6 +73,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Pauses between requests for missing secrets. Requests that only report this agent's state are repeated less often.
 const RETRIES: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(8));
 const REPORT_RETRIES: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(30));
+
+/// Number of requests without a response after which the log advises a join.
+const ADVICE_ATTEMPTS: u32 = 6;
 
 /// Client agents spread their requests after a change over this time for each member.
 const SPREAD_PER_MEMBER: Duration = Duration::from_millis(2);
@@ -142,6 +149,7 @@ impl Follower {
                 .as_ref()
                 .is_some_and(|it| fetcher.keeper.is_credential_current(it)),
             saved: stored.clone(),
+            saving: None,
             attempts: 0,
             asked_at: None,
             announced: (0, now()),
@@ -242,7 +250,7 @@ impl Follower {
         if kind == Kind::Wan {
             self.fetcher.primary_named_at = Some(now().into());
         }
-        let result = self.fetcher.fetch(&self.request(false), true, &further).await;
+        let result = self.fetcher.fetch(&self.request(false), true, &further, &[]).await;
         let Some(answer) =
             result.ok().filter(|answer| answer.from.is_some_and(|from| further.contains(&from)))
         else {
@@ -282,7 +290,10 @@ impl Follower {
     }
 
     async fn fetch(&mut self, is_lost: bool, further: &[Candidate], reports: bool) -> Option<FetchError> {
-        let error = match self.fetcher.fetch(&self.request(reports), is_lost, further).await {
+        // The servers that this host remembers get the first attempt.
+        let heard =
+            if self.attempts > 0 && self.is_lost() { self.fetcher.heard_servers().await } else { Vec::new() };
+        let error = match self.fetcher.fetch(&self.request(reports), is_lost, further, &heard).await {
             Ok(answer) => {
                 self.adopt(answer, is_lost).await;
                 None
@@ -293,6 +304,13 @@ impl Follower {
             Some(FetchError::Refused(error)) if *error != self.logged => {
                 tracing::warn!(error, "cannot fetch the secrets of this host");
                 self.logged.clone_from(error);
+            }
+            Some(FetchError::Unavailable(error)) if self.attempts == ADVICE_ATTEMPTS && self.is_lost() => {
+                let flag = if self.fetcher.is_secondary_server() { " -wan" } else { "" };
+                tracing::warn!(
+                    error,
+                    "no server responds; if they have moved, run `lictor join{flag} ADDRESS` on this host"
+                );
             }
             Some(error) => tracing::debug!(?error, "cannot fetch the secrets of this host"),
             None => self.logged.clear(),

@@ -231,6 +231,11 @@ impl Authority {
         self.signer().is_ok_and(|Signer { info, .. }| now - info.not_before >= info.not_after - now)
     }
 
+    /// Returns the end of the certificate that signs leaves.
+    pub(super) fn signer_end(&self) -> Option<chrono::DateTime<chrono::Utc>> {
+        chrono::DateTime::from_timestamp(self.signer().ok()?.info.not_after, 0)
+    }
+
     /// Makes a secondary datacenter sign with an intermediate of the active root in `primary`.
     pub fn adopt(
         &mut self,

@@ -124,10 +124,13 @@ impl AuthorityTask {
         let (stored, now) = (Authority::of(&term.catalog(), &self.datacenter), unix_secs());
         let (mut next, first_settings) = (stored.clone(), self.first_settings.clone());
         let rotation = term.catalog().rotation();
+        let believed = believed_time(term, &stored, now);
         let change = move || {
             next.obey(&rotation, now)?;
+            let start = next.roots.active().map_or(now, |root| root.not_before);
             match (next.has_root_key(), next.exists()) {
-                (true, _) => next.maintain(now)?,
+                // At its start, a root is neither early nor near its end.
+                (true, _) => next.maintain(believed.unwrap_or(start))?,
                 // This datacenter was a secondary one.
                 (false, true) => next.configure(next.state.settings.clone(), now)?,
                 (false, false) => next.configure(first_settings, now)?,
@@ -135,7 +138,7 @@ impl AuthorityTask {
             Ok::<_, String>(next)
         };
         let next = spawn_blocking(change).await.map_err(|error| error.to_string())??;
-        let is_near_end = next.is_root_near_end(now);
+        let is_near_end = believed.is_some_and(|now| next.is_root_near_end(now));
         write(term, &stored, next).await?;
         match is_near_end {
             true => {
@@ -176,8 +179,11 @@ impl AuthorityTask {
                 }
             };
             index = *result.as_ref().unwrap_or(&0);
-            let result =
-                result.map(drop).map_err(|error| format!("primary datacenter {}: {error}", primary.name));
+            let end = stored.signer_end().filter(|_| is_overdue);
+            let deadline = end.map(|end| format!("; its intermediate ends at {end}")).unwrap_or_default();
+            let result = result
+                .map(drop)
+                .map_err(|error| format!("primary datacenter {}: {error}{deadline}", primary.name));
             // An overdue renewal is a problem of its own.
             for (job, applies) in [(&start, !stored.exists()), (&follow, stored.exists() && !is_overdue)] {
                 job.report(if applies { &result } else { &Ok(()) });
@@ -254,6 +260,14 @@ impl AuthorityTask {
         (*last, *failures) = (Some(AuthorityError { text: error, is_overdue }), failures.saturating_add(1));
         Some(RETRY.pause(*failures - 1))
     }
+}
+
+/// Returns `now` if a root may be replaced because of it. A single server whose clock is long before its root has rather
+/// lost its date.
+fn believed_time(term: &Term, stored: &Authority, now: i64) -> Option<i64> {
+    const DAY_SECS: i64 = 24 * 60 * 60;
+    let is_before_root = stored.roots.active().is_some_and(|root| root.not_before > now + DAY_SECS);
+    (term.confirms(now) && !(is_before_root && term.other_voters().is_empty())).then_some(now)
 }
 
 /// Returns what can make a change of the authority necessary.

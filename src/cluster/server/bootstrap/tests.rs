@@ -74,7 +74,11 @@ fn first_server_asks_the_next_ones_if_none_has_data() {
         ("1:3 2:3 3:3 4:3", &empty, "ask 2 for 1 2 3, ask 3 for 1 2 3"),
         ("1:3 2:0 3:3", &empty[..2], "ask 2 for 1 2 3, ask 3 for 1 2 3"),
         ("1:0 2:3 3:3", &empty[..2], "waiting until srv-2 creates it"),
-        ("1:0 2:0 3:0", &empty[..2], "no server has data or may create the datacenter: set bootstrap_expect"),
+        (
+            "1:0 2:0 3:0",
+            &empty[..2],
+            "no server has data or may create the datacenter: run `lictor join` with a running server, or for a new datacenter set bootstrap_expect",
+        ),
         (
             "1:3 2:3 3:3",
             &[(2, false), (3, true)],

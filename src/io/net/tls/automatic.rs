@@ -10,6 +10,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
+use super::known_keys::{KnownKeys, end_secs};
 use super::{invited::InvitedHosts, provider, trust::Trust};
 
 /// The settings of the block `auto_encrypt`.
@@ -46,6 +47,19 @@ pub struct Automatic {
     pub hosts: InvitedHosts,
     /// `None` before the first rotation.
     pub trust: Option<Arc<Trust>>,
+    pub known_keys: KnownKeys,
+}
+
+impl Automatic {
+    /// Returns the end of the agent's certificate, in seconds since 1970.
+    pub fn end_secs(&self) -> Option<i64> {
+        end_secs(self.own.as_ref()?.cert.first()?)
+    }
+
+    /// Returns the end of the certificate for HTTPS, in seconds since 1970.
+    pub fn https_end_secs(&self) -> Option<i64> {
+        end_secs(self.https.as_ref()?.cert.first()?)
+    }
 }
 
 /// Recognizes the certificates of the client agents of one datacenter.

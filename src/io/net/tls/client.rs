@@ -14,6 +14,7 @@ use rustls::{
 };
 use uuid::Uuid;
 
+use super::known_keys::KnownKeys;
 use super::{provider, verify::ServerVerifier};
 use crate::shortage::is_shortage;
 
@@ -28,6 +29,8 @@ pub enum TrustedServers {
     OfSystem,
     /// Like `Of`, and also the servers with the keys that have these [IDs](super::host_key_id).
     Known { authorities: Arc<RootCertStore>, keys: BTreeSet<Uuid> },
+    /// Like `Of`, but the dates in the certificates of known servers do not matter.
+    Agents { authorities: Arc<RootCertStore>, known: KnownKeys },
     /// All servers. Their certificates are not verified.
     All,
 }
@@ -80,7 +83,12 @@ pub fn client_config(
     versions: &[&'static SupportedProtocolVersion],
 ) -> Result<ClientConfig, Error> {
     let mut known_keys = BTreeSet::new();
+    let mut undated = KnownKeys::default();
     let (authorities, verifies_name) = match trusted {
+        TrustedServers::Agents { authorities, known } => {
+            undated = known;
+            (Some(authorities), true)
+        }
         TrustedServers::Known { authorities, keys } => {
             known_keys = keys;
             (Some(authorities), true)
@@ -91,7 +99,7 @@ pub fn client_config(
         TrustedServers::All => (None, false),
     };
     let algorithms = provider.signature_verification_algorithms;
-    let verifier = Arc::new(ServerVerifier { authorities, verifies_name, known_keys, algorithms });
+    let verifier = Arc::new(ServerVerifier { authorities, verifies_name, known_keys, undated, algorithms });
     let builder = ClientConfig::builder_with_details(provider, crate::clock::for_tls())
         .with_protocol_versions(versions)?;
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);

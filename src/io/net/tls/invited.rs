@@ -14,6 +14,7 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
+use super::known_keys::KnownKeys;
 use super::provider;
 
 /// Start of the URI in such a certificate. The accessor ID of the token follows.
@@ -27,6 +28,7 @@ pub struct InvitedHosts {
     /// Verifies their certificates. Without it, the authorities in `ca_file` do.
     pub(super) verifier: Option<Arc<dyn ClientCertVerifier>>,
     removed: Arc<BTreeSet<Uuid>>,
+    pub(super) known_keys: KnownKeys,
 }
 
 impl InvitedHosts {
@@ -37,7 +39,7 @@ impl InvitedHosts {
             authority.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok()),
         );
         let verifier = WebPkiClientVerifier::builder_with_provider(store.into(), provider()).build().ok();
-        InvitedHosts { verifier, removed: removed.into() }
+        InvitedHosts { verifier, removed: removed.into(), known_keys: KnownKeys::default() }
     }
 
     pub fn has_authority(&self) -> bool {

@@ -7,6 +7,7 @@ mod crypto;
 mod files;
 mod handshake;
 mod invited;
+mod known_keys;
 mod names;
 mod settings;
 mod trust;
@@ -42,6 +43,7 @@ pub use client::{RecursorClients, TrustedServers, client_config, load_system_aut
 pub use crypto::provider;
 pub use handshake::{HandshakeLog, explain, explain_unsupported};
 pub use invited::{HOST_URI, HTTPS_UNIT, InvitedHosts, invited_host, is_only_for_https};
+pub use known_keys::KnownKeys;
 pub use names::{certificate_error, check_name};
 pub use settings::{
     AuthorityFiles, CipherSuiteError, ConnectionSettings, IdentityFiles, Missing, Settings, Version,
@@ -62,6 +64,7 @@ pub struct Tls {
 /// A complete set of certificates and keys, and the settings from which it was loaded.
 #[derive(Clone)]
 pub struct Loaded {
+    known_keys: KnownKeys,
     pub https: Connections,
     /// For accepted connections with DNS over TLS. They use the certificate of HTTPS, and admit clients without one.
     pub dns: Option<Arc<ServerConfig>>,
@@ -193,6 +196,7 @@ impl Loaded {
             grpc: Connections::load(&settings.grpc)?,
             internal_rpc: Connections::load(&settings.internal_rpc)?,
             settings: settings.clone(),
+            known_keys: KnownKeys::default(),
             files,
         };
         loaded.configure(&Automatic::default()).map_err(describe)?;
@@ -222,6 +226,8 @@ impl Loaded {
         if let Some(trust) = &automatic.trust {
             (self.internal_rpc.authorities, hosts.verifier) = (Some(trust.store().into()), None);
         }
+        self.known_keys.clone_from(&automatic.known_keys);
+        hosts.known_keys.clone_from(&automatic.known_keys);
         self.https.configure(https, HTTPS_PROTOCOLS, Callers::Clients)?;
         self.grpc.configure(grpc, GRPC_PROTOCOLS, Callers::Clients)?;
         // An agent that requests its certificate has none yet. `rpc` permits it nothing else.
@@ -245,7 +251,13 @@ impl Loaded {
 
     /// Returns the configuration for a connection to a server on which this agent presents no certificate.
     pub fn anonymous_client(&self) -> Option<Arc<ClientConfig>> {
-        outgoing_config(&self.settings.internal_rpc, self.internal_rpc.authorities.clone()?, None).ok()
+        outgoing_config(
+            &self.settings.internal_rpc,
+            self.internal_rpc.authorities.clone()?,
+            self.known_keys.clone(),
+            None,
+        )
+        .ok()
     }
 
     /// Works like [`Loaded::anonymous_client`], but also accepts the servers with these keys, with any certificate.
@@ -294,7 +306,12 @@ impl Connections {
         let server =
             key.clone().map(|key| server_config(settings, authorities.clone(), key, protocols, callers));
         let client = authorities.clone().filter(|_| settings.verify_outgoing);
-        let client = client.map(|authorities| outgoing_config(settings, authorities, key.clone()));
+        let known = if let Callers::Agents(_, hosts) = callers {
+            hosts.known_keys.clone()
+        } else {
+            KnownKeys::default()
+        };
+        let client = client.map(|authorities| outgoing_config(settings, authorities, known, key.clone()));
         (self.server, self.client) = (server.transpose()?, client.transpose()?);
         Ok(())
     }
@@ -354,10 +371,11 @@ fn server_config(
 fn outgoing_config(
     settings: &ConnectionSettings,
     authorities: Arc<RootCertStore>,
+    known: KnownKeys,
     key: Option<Arc<CertifiedKey>>,
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
     let trusted = match settings.verify_server_hostname {
-        true => TrustedServers::Of(authorities),
+        true => TrustedServers::Agents { authorities, known },
         false => TrustedServers::WithAnyName(authorities),
     };
     agent_config(settings, trusted, key)

@@ -24,6 +24,7 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
+use super::known_keys::KnownKeys;
 use super::{
     automatic::MeshAgents,
     invited::{InvitedHosts, invited_host},
@@ -39,6 +40,8 @@ pub struct ServerVerifier {
     pub verifies_name: bool,
     /// A server with one of these keys needs no valid certificate.
     pub known_keys: BTreeSet<Uuid>,
+    /// The servers whose certificates count whatever the date is.
+    pub undated: KnownKeys,
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -69,6 +72,7 @@ impl ServerCertVerifier for ServerVerifier {
         if !self.known_keys.is_empty() && certificate_key(certificate).is_some_and(is_known) {
             return Ok(ServerCertVerified::assertion());
         }
+        let now = self.undated.time_for_server(certificate, now);
         let parsed =
             ParsedCertificate::try_from(certificate).map_err(|error| name_content(error, certificate))?;
         if let Err(error) = verify_server_cert_signed_by_trust_anchor(
@@ -157,6 +161,7 @@ impl ClientCertVerifier for ClientVerifier {
             let verifier = verifier.ok_or(CertificateError::ApplicationVerificationFailure)?;
             return verifier.verify_client_cert(certificate, intermediates, now);
         }
+        let now = self.hosts.known_keys.time_for_caller(certificate, now);
         if let Some(host) = invited_host(certificate) {
             if self.hosts.is_removed(host) {
                 return Err(CertificateError::Revoked.into());
@@ -272,6 +277,7 @@ mod tests {
             authorities: Some(authorities.into()),
             verifies_name: true,
             known_keys: BTreeSet::new(),
+            undated: KnownKeys::default(),
             algorithms,
         };
         match verifier.verify_server_cert(certificate, &[], &name.try_into().unwrap(), &[], UnixTime::now()) {

@@ -90,6 +90,12 @@ async fn remove(call: &Call, datacenter: &str, node: &str) -> Outcome {
     })
 }
 
+/// Writes a part of the removal of a whole datacenter, which is meant to end its quorum.
+async fn end(call: &Call, write: HostWrite) -> Result<(), HttpError> {
+    let reply = call.propose_guarded(lictor_catalog::Command::Host(write.into()), true).await?;
+    reply.map(drop).map_err(|refusal| HttpError::bad(refusal.to_string()))
+}
+
 /// Ends the invitations and the hosts of another datacenter. The response has the number of these hosts.
 async fn remove_datacenter(call: &Call, datacenter: &str) -> Outcome {
     /// Maximum number of writes at the same time.
@@ -100,7 +106,7 @@ async fn remove_datacenter(call: &Call, datacenter: &str) -> Outcome {
         )));
     }
     let write_all = |all: Vec<HostWrite>| {
-        stream::iter(all).map(Ok).try_for_each_concurrent(WRITES_MAX, |next| write(call, next))
+        stream::iter(all).map(Ok).try_for_each_concurrent(WRITES_MAX, |next| end(call, next))
     };
     let invitations = end_invitations(&*primary_catalog(call)?, authorization(call)?.token(), datacenter)?;
     write_all(invitations).await?;

@@ -32,6 +32,11 @@ pub async fn create(call: Call) -> Outcome {
         .optional_body()
         .and_then(|body| body.decode())
         .map_err(|error| HttpError::bad(error.to_string()))?;
+    let dns_name = call.query.get("dns-name").map(String::from);
+    if let Some(name) = dns_name.as_ref().filter(|name| !lictor_dns::is_host_name(name.trim_end_matches('.')))
+    {
+        return Err(HttpError::bad(format!("dns-name: found {name:?}; expected a host name without a port")));
+    }
     let secret = random::id();
     let now = now();
     let invitation = body.invitation(secret, call.api.datacenter(), now)?;
@@ -59,14 +64,21 @@ pub async fn create(call: Call) -> Outcome {
     let is_invited = tls.is_invited();
     let authorities = spawn_blocking(move || tls.authorities()).await.map_err(|error| error.to_string());
     let digest = InvitationLine::digest_of(&authorities.flatten().map_err(HttpError::failed)?);
+    let digest = invite::digest_after_rotation(&catalog).unwrap_or(digest);
 
     // Store the invitation, after the authority that will sign for its hosts.
     if invite::needs_authority(&catalog, is_invited)? {
         let authority = create_agents_authority().map_err(HttpError::failed)?;
         write(&call, HostWrite::CreateAuthority(authority)).await?;
     }
-    write(&call, HostWrite::Invite { invitation: invitation.clone(), now }).await?;
-    let line = InvitationLine { secret, digest, server_name, servers };
+    // This write also deletes the invitations that have expired by its time.
+    let is_confirmed = call.api.cluster.require_server()?.confirms_date((now / 1_000_000_000).cast_signed());
+    write(
+        &call,
+        HostWrite::Invite { invitation: invitation.clone(), now: if is_confirmed { now } else { 0 } },
+    )
+    .await?;
+    let line = InvitationLine { secret, digest, server_name, servers, dns_name };
     Ok(Reply::json(|json| {
         json.object(|json| {
             fields(json, &invitation);
@@ -78,7 +90,13 @@ pub async fn create(call: Call) -> Outcome {
 pub async fn list(call: Call) -> Outcome {
     let catalog = primary_catalog(&call)?;
     let open = invite::open_invitations(&catalog, now());
-    Ok(Reply::json(|json| json.list(|json| open.iter().for_each(|it| json.object(|json| fields(json, it))))))
+    let listed = |json: &mut Json, invitation: &Invitation| {
+        fields(json, invitation);
+        if invite::has_lost_servers(&catalog, invitation, call.api.datacenter()) {
+            json.key("ServersRemoved").flag(true);
+        }
+    };
+    Ok(Reply::json(|json| json.list(|json| open.iter().for_each(|it| json.object(|json| listed(json, it))))))
 }
 
 pub async fn revoke(call: Call) -> Outcome {

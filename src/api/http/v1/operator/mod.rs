@@ -85,7 +85,11 @@ async fn remove_peer(call: Call) -> Outcome {
         (Some(id), None) => PeerName::Id(id),
         (None, Some(address)) => PeerName::Address(address),
     };
-    call.api.cluster.require_server()?.remove_peer(name).await?;
+    let server = call.api.cluster.require_server()?;
+    match call.query.has("force") {
+        true => server.remove_peer(name).await?,
+        false => server.remove_spare_peer(name).await?,
+    }
     Ok(Reply::empty())
 }
 

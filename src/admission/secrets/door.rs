@@ -1,0 +1,171 @@
+//! Requests at the TCP port of gossip that need no gossip key. With them, a host that has only its own key finds the servers.
+//!
+//! ```text
+//! SECRETS  host to server    TLS with the request for secrets, if port 8300 is blocked
+//! CALL     server to host    the port of a server that misses this host
+//! WHERE    host to member    the member sends a nonce, the host its proof, and the member the addresses of the servers
+//! ```
+//!
+//! Addresses are only hints. A server must still prove itself before the host believes it.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    task::JoinSet,
+    time::timeout,
+};
+use uuid::Uuid;
+
+use super::{
+    keeper::Keeper,
+    key::{authority_key, is_credential_of, key_in},
+    stored::authorities,
+};
+use crate::{
+    admit::Admissions,
+    context::{Context, addresses},
+};
+use lictor_catalog::{Text, msgpack};
+use lictor_gossip::{Kind, Pool, VISIT};
+use lictor_io::{
+    net::{ClientLimiter, ClientLimits, Stream, tls::is_signed_by},
+    random,
+    task::SpawnBoxed,
+};
+
+/// Shows that a host has the key of a credential.
+#[derive(Serialize, Deserialize)]
+struct Proof {
+    node: Text,
+    is_server: bool,
+    credential: Vec<u8>,
+    signature: Vec<u8>,
+}
+
+pub(super) const SECRETS: u8 = 1;
+const CALL: u8 = 2;
+const WHERE: u8 = 3;
+/// Maximum number of connections without a gossip key that an invited agent serves. Further ones are closed.
+const VISITS_MAX: ClientLimits = ClientLimits { all: 256, per_client: 4 };
+/// Time limit of such a connection.
+pub(super) const VISIT_WAIT: Duration = Duration::from_secs(4);
+
+/// Serves these requests for one pool, until that ends.
+pub async fn serve(context: Arc<Context>, keeper: Arc<Keeper>, pool: Pool, kind: Kind) {
+    let mut visitors = pool.visitors();
+    let limiter = Arc::<ClientLimiter>::default();
+    let mut visits = JoinSet::new();
+    while let Some((stream, from)) = visitors.recv().await {
+        while visits.try_join_next().is_some() {}
+        let Ok(permit) = limiter.acquire(Some(from.ip()), VISITS_MAX) else { continue };
+        let visit = timeout(VISIT_WAIT, answer(context.clone(), keeper.clone(), stream, from.ip(), kind));
+        visits.spawn_boxed(async move {
+            let _permit = permit;
+            let _visitor_repeats_it = visit.await;
+        });
+    }
+}
+
+async fn answer(
+    context: Arc<Context>,
+    keeper: Arc<Keeper>,
+    mut stream: Stream,
+    from: IpAddr,
+    kind: Kind,
+) -> io::Result<()> {
+    let cluster = &context.cluster;
+    match (stream.read_u8().await?, cluster.server().zip(cluster.rpc().connector().tls.as_ref())) {
+        (SECRETS, Some((server, tls))) => {
+            let admissions = Admissions::new(context.clone(), server.clone());
+            let answer =
+                |request| async { admissions.answer(request, from).await.map_err(|error| error.to_string()) };
+            lictor_rpc::serve_secrets(stream, tls, answer).await?;
+        }
+        (CALL, _) if kind == Kind::Lan || !context.is_in_primary() => {
+            keeper.hear_of(((from, stream.read_u16().await?).into(), kind));
+        }
+        (WHERE, _) => {
+            let nonce = random::id();
+            write(&mut stream, &nonce).await?;
+            if read::<Proof>(&mut stream).await?.is_valid(&context, &keeper, nonce) {
+                write(&mut stream, &addresses(cluster.rpc())).await?;
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Connects to the gossip port of an agent for one of the requests.
+pub(super) async fn open(context: &Context, member: SocketAddr, request: u8) -> io::Result<Stream> {
+    let mut stream = Stream::connect_from(context.cluster.rpc().connector().local_address, member).await?;
+    stream.write_all(&[&VISIT[..], &[request]].concat()).await?;
+    Ok(stream)
+}
+
+/// Lets a host know that this agent is a server.
+pub(super) async fn call(context: &Context, member: SocketAddr) -> io::Result<()> {
+    let mut stream = open(context, member, CALL).await?;
+    stream.write_u16(context.cluster.identity().server_port).await?;
+    // The host closes the connection once it has read the port.
+    stream.read(&mut [0]).await.map(drop)
+}
+
+/// Returns the servers that a member knows.
+pub(super) async fn ask_for_servers(
+    context: &Context,
+    keeper: &Keeper,
+    member: SocketAddr,
+) -> io::Result<Vec<SocketAddr>> {
+    let mut stream = open(context, member, WHERE).await?;
+    let nonce = read(&mut stream).await?;
+    let identity = context.cluster.identity();
+    let proof = Proof {
+        node: identity.node_name.clone(),
+        is_server: identity.server,
+        credential: keeper
+            .stored()
+            .secrets
+            .as_ref()
+            .map(|secrets| secrets.credential.clone())
+            .unwrap_or_default(),
+        signature: keeper.key.sign(question(nonce, member.ip()).as_bytes()).map_err(io::Error::other)?,
+    };
+    write(&mut stream, &proof).await?;
+    read(&mut stream).await
+}
+
+impl Proof {
+    fn is_valid(&self, context: &Context, keeper: &Keeper, nonce: Uuid) -> bool {
+        let stored = keeper.stored();
+        let host = (&**context.datacenter(), &*self.node, self.is_server);
+        let message = question(nonce, context.cluster.identity().advertise);
+        let mut trusted = stored.secrets.iter().flat_map(authorities).filter_map(|pem| authority_key(pem));
+        trusted.any(|authority| is_credential_of(&self.credential, host, &authority))
+            && is_signed_by(key_in(&self.credential), message.as_bytes(), &self.signature)
+    }
+}
+
+/// Returns what a host signs. The signature is useless for another purpose, and at another member.
+fn question(nonce: Uuid, member: IpAddr) -> String {
+    format!("lictor servers {nonce} {member}")
+}
+
+async fn write(stream: &mut Stream, message: &impl Serialize) -> io::Result<()> {
+    let bytes = msgpack::encode(message).map_err(io::Error::other)?;
+    stream.write_u16(bytes.len().try_into().map_err(io::Error::other)?).await?;
+    stream.write_all(&bytes).await
+}
+
+async fn read<T: DeserializeOwned>(stream: &mut Stream) -> io::Result<T> {
+    let mut bytes = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut bytes).await?;
+    msgpack::decode(&bytes).map_err(io::Error::other)
+}
