@@ -287,10 +287,18 @@ fn is_known(sections: &[Vec<String>; 2], catalog: &Catalog, settings: &Settings,
     let additional = additional.iter().filter(|record| !record.starts_with("web.service.consul."));
     let sections = [answers.iter().collect::<Vec<_>>(), additional.collect()];
     let mut seen: [BTreeSet<String>; 2] = Default::default();
+    // An instance with the name of a node lowers the TTL of all addresses, but a limited response may not have drawn it.
+    let lasting_nodes = Settings { node_ttl: Duration::from_secs(60), ..settings.clone() };
     (0..60).any(|seed| {
         let more =
             describe(&mut Responder::without_tables(seed), catalog, &settings, &client, packet).sections;
         seen.iter_mut().zip(more).for_each(|(seen, more)| seen.extend(more));
+        if seed > 0 {
+            let [answers, _] =
+                describe(&mut Responder::without_tables(seed), catalog, &lasting_nodes, &client, packet)
+                    .sections;
+            seen[0].extend(answers);
+        }
         // A response with all instances may be too large for TXT records.
         let has_texts = seen[1].iter().any(|record| record.contains(" TXT "));
         let known = |seen: &BTreeSet<String>, record: &String| {

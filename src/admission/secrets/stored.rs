@@ -131,7 +131,7 @@ mod tests {
             .map(|(authority, key, is_server)| {
                 let host = &HostIdentity { datacenter: "dc1".into(), is_server, ..HostIdentity::default() };
                 let permit = Permit { authority, accessor: key.id(), host };
-                let signed = issue(permit, &key.request().unwrap().request, "consul", 0).unwrap();
+                let signed = issue(permit, &key.request().unwrap().request, "consul", 1_800_000_000).unwrap();
                 tls.automatic().trust.unwrap().accepts(&first_certificate(&signed).unwrap())
             });
             assert_eq!(found, [true, true, false, false, false, step > RotationStep::Pin], "{step:?}");
