@@ -77,9 +77,7 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>, is
     // Take a server out of Raft, and then end the tokens of the host.
     let peers = peers(client, datacenter).await;
     let was_peer = peers.iter().any(|peer| removal.is_named(&peer.node));
-    if was_peer {
-        leave_raft(client, &removal, &peers, is_forced).await?;
-    }
+    let ends_quorum = was_peer && !leave_raft(client, &removal, &peers, is_forced).await?;
     let request = Request::delete(format!("/v1/acl/host/{datacenter}/{node}")).with("role", "1");
     // The leader of a peer has checked its quorum already.
     let request = request.forced(is_forced || was_peer);
@@ -96,6 +94,11 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>, is
             format!("{node} has no token from an invitation. If it has another token, delete that yourself.")
         }
     });
+    if ends_quorum {
+        return print(format_args!(
+            "{datacenter} has no quorum without {node}, which therefore stays in Raft. Start its other servers or see `lictor operator raft recover`.\n{SERVER}"
+        ));
+    }
 
     // Delete its member, if it has one, and its node.
     let leave = || match removal.is_local {
@@ -258,7 +261,13 @@ async fn peers(client: &Client, datacenter: &str) -> Vec<Peer> {
     configuration["Servers"].as_array().into_iter().flatten().map(peer).collect()
 }
 
-async fn leave_raft(client: &Client, removal: &Removal, peers: &[Peer], is_forced: bool) -> Outcome {
+/// Returns `false` if a forced removal must leave the server in Raft, because its vote is needed to revoke its token.
+async fn leave_raft(
+    client: &Client,
+    removal: &Removal,
+    peers: &[Peer],
+    is_forced: bool,
+) -> Result<bool, Failure> {
     let datacenter = &removal.datacenter;
     // No host has this name, so this only checks the right, before anything changes.
     let probe = Request::delete(format!("/v1/acl/host/{datacenter}/-"));
@@ -270,15 +279,15 @@ async fn leave_raft(client: &Client, removal: &Removal, peers: &[Peer], is_force
                 client.ok(request).await.context("Error choosing another leader")?;
             }
             RaftStep::RemovePeer { id } => {
-                let request = Request::delete("/v1/operator/raft/peer")
-                    .with("dc", datacenter)
-                    .with("id", id)
-                    .forced(is_forced);
-                client.ok(request).await.context("Error removing the server from Raft")?;
+                let request = Request::delete("/v1/operator/raft/peer").with("dc", datacenter).with("id", id);
+                match client.ok(request).await {
+                    Err(ClientError::Status(409, _)) if is_forced => return Ok(false),
+                    result => drop(result.context("Error removing the server from Raft")?),
+                }
             }
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 fn refusal(error: RemoveError) -> Failure {

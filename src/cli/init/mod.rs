@@ -426,7 +426,7 @@ fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bo
             admin.display()
         ));
         lines.push(format!(
-            "  {sudo}lictor join ADDRESS            # on any client agent, if this host has a new ADDRESS"
+            "  {sudo}lictor join ADDRESS            # on a client agent that still runs 0.2.0, if this host has a new ADDRESS"
         ));
         lines.push(format!("  {sudo}lictor remove NAME             # each lost server with another name"));
         lines.push(format!("  {sudo}lictor invite -server -uses 2"));

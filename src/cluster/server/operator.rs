@@ -38,16 +38,14 @@ impl super::Server {
         self.removals.clone().lock_owned().await
     }
 
-    /// Works like [`Self::remove_peer`], but refuses to end a working quorum.
-    pub async fn remove_spare_peer(&self, name: PeerName<'_>) -> Result<(), Failure> {
-        let _turn = self.removal_turn().await;
+    /// Checks that [`Self::remove_peer`] would not end a working quorum.
+    pub async fn check_spare_peer(&self, name: PeerName<'_>) -> Result<(), super::quorum::EndsQuorum> {
         let peers = self.peers_by_node();
         let id = removable(&peers, self.raft.id(), name).ok();
-        if let Some(server) = peers.iter().find(|server| Some(server.id) == id) {
-            let checked = self.voters().await.check_departure(&server.peer.name);
-            checked.map_err(|error| Failure::Other(error.to_string()))?;
+        match peers.iter().find(|server| Some(server.id) == id) {
+            Some(server) => self.voters().await.check_departure(&server.peer.name),
+            None => Ok(()),
         }
-        self.remove_peer(name).await
     }
 
     /// Removes a server from the Raft configuration. If it is still alive, the leader soon adds it again. If it has

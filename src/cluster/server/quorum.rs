@@ -8,7 +8,7 @@ pub struct Voters(pub Vec<(Text, bool)>);
 /// Error if a datacenter that works would stop.
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error(
-    "without {node}, {alive} of {voters} voting servers would run, so the datacenter would have no quorum; add a server or remove the lost ones first, and use `lictor remove`. -force overrides this"
+    "without {node}, {alive} of {voters} voting servers would run, so the datacenter would have no quorum; add a server or remove the lost ones first, or use -force"
 )]
 pub struct EndsQuorum {
     node: String,

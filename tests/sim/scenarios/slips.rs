@@ -17,6 +17,7 @@ scenarios![
     restore_in_a_second_datacenter_keeps_the_current_hosts,
     rotation_outlasts_a_full_disk_an_old_file_and_an_interruption,
     removal_that_ends_a_quorum_needs_force,
+    forced_removal_revokes_a_server_that_the_quorum_needs,
     backup_without_the_token_of_its_server_is_restored,
     deleted_token_of_replication_is_issued_again,
     leader_with_a_late_date_deletes_nothing,
@@ -147,6 +148,16 @@ fn removal_that_ends_a_quorum_needs_force() {
     let _far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
     assert_needs_force(&delete_token(&oak, "Host far in dc2", &[]));
     oak.wait_for_status(Finished::is_success);
+}
+
+fn forced_removal_revokes_a_server_that_the_quorum_needs() {
+    let [oak, elm, mut yew] = servers();
+    yew.agent = None;
+    assert!(oak.run(&["remove", "-force", "elm"]).success().contains("has no quorum"));
+    yew.restart();
+    oak.wait_for_name(WEB, &[&oak, &yew]);
+    wait_for("two voters", || (oak.voters() == 2).then_some(()), || oak.log());
+    assert!(!works(&oak, &elm.token("host")));
 }
 
 fn backup_without_the_token_of_its_server_is_restored() {

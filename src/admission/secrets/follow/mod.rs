@@ -309,7 +309,7 @@ impl Follower {
                 let flag = if self.fetcher.is_secondary_server() { " -wan" } else { "" };
                 tracing::warn!(
                     error,
-                    "no server responds; if they have moved, run `lictor join{flag} ADDRESS` on this host"
+                    "no server sends the secrets of this host; if the servers have moved, run `lictor join{flag} ADDRESS` on this host"
                 );
             }
             Some(error) => tracing::debug!(?error, "cannot fetch the secrets of this host"),

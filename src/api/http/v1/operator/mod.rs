@@ -86,10 +86,12 @@ async fn remove_peer(call: Call) -> Outcome {
         (None, Some(address)) => PeerName::Address(address),
     };
     let server = call.api.cluster.require_server()?;
-    match call.query.has("force") {
-        true => server.remove_peer(name).await?,
-        false => server.remove_spare_peer(name).await?,
+    let _turn = server.removal_turn().await;
+    if !call.query.has("force") {
+        let checked = server.check_spare_peer(name).await;
+        checked.map_err(|error| HttpError::new(StatusCode::CONFLICT, error.to_string()))?;
     }
+    server.remove_peer(name).await?;
     Ok(Reply::empty())
 }
 
