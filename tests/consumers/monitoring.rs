@@ -127,6 +127,8 @@ fn metrics_in_the_example_and_its_documentation_exist() {
     used.retain(|name| !name.starts_with("lictor_datacenter_"));
     // This needs scheduled backups, and the other is a key of Prometheus. `prometheus.rs` runs the dashboard with backups.
     used.retain(|name| !["lictor_backup_age", "consul_sd_configs"].contains(name));
+    // This needs `lictor init`. `scenarios::stranded` reads it.
+    used.remove("lictor_https_cert_expiry");
     // This needs a snapshot of Raft. The unit tests of `lictor-raft` load one.
     used.remove("consul_raft_fsm_lastRestoreDuration");
     let missing = || {

@@ -15,7 +15,7 @@ pub fn unit() -> Vec<Snippet> {
     let unit = format!(
         "[Unit]
 Description=Network link for lookups at lictor
-Before=lictor.service dnsmasq.service named.service nss-lookup.target network-online.target
+Before=lictor.service lictor-wait-online.service dnsmasq.service named.service nss-lookup.target network-online.target
 
 [Service]
 Type=oneshot

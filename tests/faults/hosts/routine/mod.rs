@@ -54,6 +54,9 @@ fn upgrades_crashes_and_reboots_of_all_hosts_lose_no_request() {
             );
         }
 
+        // The wait for the agent would end at once if that still waited for its link.
+        fleet.hosts[1].sh("systemctl show -p After lictor-wait-online | grep lictor-link").success();
+
         let start = now();
         for at in 0..fleet.hosts.len() {
             let losses = fleet.restart(at, &upgrade_steps("install.md", "once, on the first server"));
