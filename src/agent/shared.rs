@@ -221,6 +221,8 @@ impl Shared {
             external_checks,
         } = reloadable;
         let audit = self.audit.prepare(audit)?;
+        tls::reload_system_authorities()
+            .map_err(|error| format!("cannot read the authorities of the system: {error}"))?;
         let tls = tls::Settings { auto_encrypt: self.tls.current().settings().auto_encrypt.clone(), ..tls };
         let tls =
             Loaded::load(&tls).map_err(|error| format!("Failed reloading tls configuration: {error}"))?;

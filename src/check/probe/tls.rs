@@ -2,22 +2,27 @@
 
 use std::{
     io,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use rustls::{
-    ClientConfig, DEFAULT_VERSIONS, Error, NamedGroup,
+    ClientConfig, DEFAULT_VERSIONS, Error, NamedGroup, RootCertStore,
     client::Resumption,
     crypto::{ActiveKeyExchange, CryptoProvider, SupportedKxGroup},
 };
 
 use crate::Tls;
-use lictor_io::net::tls::{self, TrustedServers, client_config, provider};
+use lictor_io::{
+    mutex::lock,
+    net::tls::{self, TrustedServers, client_config, provider},
+};
 
 /// The servers that probes trust, and the client configurations. Each configuration is built when it is first used.
 pub struct Trust {
     trusted: TrustedServers,
-    clients: [OnceLock<Arc<ClientConfig>>; 4],
+    clients: Mutex<[Option<Arc<ClientConfig>>; 4]>,
+    /// The authorities of the system that these have. A reload replaces them.
+    of_system: Mutex<Option<Arc<RootCertStore>>>,
     /// Certificates of the agent. Probes use them if `tls::Settings::checks` is true.
     agent: OnceLock<Arc<tls::Tls>>,
 }
@@ -38,7 +43,7 @@ impl Default for Trust {
 
 impl Trust {
     pub fn new(trusted: TrustedServers) -> Trust {
-        Trust { trusted, clients: Default::default(), agent: OnceLock::new() }
+        Trust { trusted, clients: Mutex::default(), of_system: Mutex::default(), agent: OnceLock::new() }
     }
 
     /// Sets the certificates of the agent. Only the first call has an effect.
@@ -52,7 +57,12 @@ impl Trust {
         let has_own = agent.is_some_and(|agent| agent.internal_rpc.authorities.is_some());
         match self.trusted {
             TrustedServers::OfSystem if !tls.skip_verify && !has_own => {
-                tls::load_system_authorities().map(drop)
+                let current = tls::load_system_authorities()?;
+                let former = lock(&self.of_system).replace(current.clone());
+                if former.is_none_or(|former| !Arc::ptr_eq(&former, &current)) {
+                    lock(&self.clients).fill(None);
+                }
+                Ok(())
             }
             _ => Ok(()),
         }
@@ -71,7 +81,7 @@ impl Trust {
         }
         let at = usize::from(tls.skip_verify) + 2 * usize::from(protocol == Protocol::Http2);
         let build = || Arc::new(build(self.trusted.clone(), None, tls.skip_verify, protocol, provider()));
-        (self.clients[at].get_or_init(build).clone(), own_name.map_or(host, |name| name).into())
+        (lock(&self.clients)[at].get_or_insert_with(build).clone(), own_name.map_or(host, |name| name).into())
     }
 
     /// Returns a configuration without verification that also names the curve P-521. With TLS 1.2, a server whose key

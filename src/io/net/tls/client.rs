@@ -7,6 +7,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use arc_swap::ArcSwapOption;
 use rustls::{
     ClientConfig, DEFAULT_VERSIONS, Error, RootCertStore, SupportedProtocolVersion,
     crypto::CryptoProvider,
@@ -109,19 +110,26 @@ pub fn client_config(
     })
 }
 
+static SYSTEM_AUTHORITIES: ArcSwapOption<RootCertStore> = ArcSwapOption::const_empty();
+
 fn system_authorities() -> Arc<RootCertStore> {
     load_system_authorities().unwrap_or_else(|_| Arc::new(RootCertStore::empty()))
 }
 
-/// Returns the authorities that the operating system trusts. They are loaded once, because this takes about 10 ms.
+/// Returns the authorities that the operating system trusts. They are kept, because reading them takes about 10 ms.
 ///
 /// # Errors
 /// If this process lacks the resources to read them. The next call tries again.
 pub fn load_system_authorities() -> io::Result<Arc<RootCertStore>> {
-    static AUTHORITIES: OnceLock<Arc<RootCertStore>> = OnceLock::new();
-    if let Some(authorities) = AUTHORITIES.get() {
-        return Ok(authorities.clone());
-    }
+    SYSTEM_AUTHORITIES.load_full().map_or_else(read_system_authorities, Ok)
+}
+
+/// Reads them again if they are in use. After an error, the former ones stay.
+pub fn reload_system_authorities() -> io::Result<()> {
+    SYSTEM_AUTHORITIES.load_full().map_or(Ok(()), |_| read_system_authorities().map(drop))
+}
+
+fn read_system_authorities() -> io::Result<Arc<RootCertStore>> {
     let loaded = rustls_native_certs::load_native_certs();
     let mut errors = loaded.errors.iter().filter_map(|error| error.source()?.downcast_ref::<io::Error>());
     if let Some(number) = errors.find(|error| is_shortage(error)).and_then(io::Error::raw_os_error) {
@@ -129,5 +137,7 @@ pub fn load_system_authorities() -> io::Result<Arc<RootCertStore>> {
     }
     let mut authorities = RootCertStore::empty();
     authorities.add_parsable_certificates(loaded.certs);
-    Ok(AUTHORITIES.get_or_init(|| Arc::new(authorities)).clone())
+    let authorities = Arc::new(authorities);
+    SYSTEM_AUTHORITIES.store(Some(authorities.clone()));
+    Ok(authorities)
 }

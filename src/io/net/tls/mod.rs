@@ -39,7 +39,9 @@ use crate::{
 };
 
 pub use automatic::{AutoEncrypt, Automatic, MeshAgents};
-pub use client::{RecursorClients, TrustedServers, client_config, load_system_authorities};
+pub use client::{
+    RecursorClients, TrustedServers, client_config, load_system_authorities, reload_system_authorities,
+};
 pub use crypto::provider;
 pub use handshake::{HandshakeLog, explain, explain_unsupported};
 pub use invited::{HOST_URI, HTTPS_UNIT, InvitedHosts, invited_host, is_only_for_https};
