@@ -187,6 +187,10 @@ fn list(directory: &Path, entries_max: usize) -> io::Result<Vec<PathBuf>> {
     if paths.len() > entries_max {
         return Err(io::Error::other(format!("the directory has more than {entries_max} entries")));
     }
+    // Emacs and macOS create such files beside those that a user edits or copies.
+    paths.retain(|path| {
+        !matches!(path.file_name().unwrap_or_default().as_encoded_bytes(), [b'.', b'#' | b'_', ..])
+    });
     paths.retain(|path| fs::metadata(path).map_or(true, |found| found.is_file()));
     paths.sort_by(|a, b| a.as_os_str().cmp(b.as_os_str()));
     Ok(paths)
@@ -211,10 +215,34 @@ pub fn read_file(path: &Path, format: Option<Format>, diagnostics: &Diagnostics)
         return None;
     }
     let parsed = match format.or(Format::from_path(path)) {
-        Some(Format::Json) => json::parse(&file, &text),
+        Some(Format::Json) => parse_json(&file, &text, diagnostics),
         _ => parse_hcl(&file, &text, diagnostics),
     };
     into_members(parsed, diagnostics)
+}
+
+/// Parses JSON, and warns of the first value that a repeated key replaces.
+fn parse_json(file: &Arc<str>, text: &str, diagnostics: &Diagnostics) -> Result<Value, Diagnostic> {
+    let all = json::parse_repeated(file, text)?;
+    let Some(Member { key, value }) = find_replaced(&all) else { return Ok(all) };
+    let warning = format!(
+        "this value is ignored, because its object has the key {key:?} again; several checks or services need a list"
+    );
+    diagnostics.warn(value.location.clone(), warning);
+    json::parse(file, text)
+}
+
+fn find_replaced(value: &Value) -> Option<&Member> {
+    match &value.kind {
+        Kind::List(items) => items.iter().find_map(find_replaced),
+        Kind::Object(members) => {
+            let mut seen = AHashMap::new();
+            members
+                .iter()
+                .find_map(|member| seen.insert(&member.key, member).or_else(|| find_replaced(&member.value)))
+        }
+        _ => None,
+    }
 }
 
 /// Parses HCL. A text that only earlier versions accept is read as they do, with a warning.
