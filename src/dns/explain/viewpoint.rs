@@ -14,6 +14,8 @@ pub struct Viewpoint {
     locality: Locality,
     /// `None` for an agent whose version has no `prefer`.
     level: Option<Level>,
+    /// Its `lictor.dns.failover`. `None` before 0.3.0.
+    failover: Option<Vec<String>>,
 }
 
 impl Viewpoint {
@@ -23,6 +25,7 @@ impl Viewpoint {
             node: settings.node.clone(),
             locality: settings.locality.clone(),
             level: Some(settings.prefer.for_service(&fold(service))),
+            failover: Some(settings.failover.clone()),
         }
     }
 
@@ -30,6 +33,7 @@ impl Viewpoint {
     pub(crate) fn apply(self, own: &Settings) -> Settings {
         let node = if self.datacenter == own.datacenter { self.node } else { String::new() };
         let prefer = self.level.map(|level| ("*".to_string(), level)).into_iter().collect();
-        Settings { node, locality: self.locality, prefer, ..own.clone() }
+        let failover = self.failover.unwrap_or_else(|| own.failover.clone());
+        Settings { node, locality: self.locality, prefer, failover, ..own.clone() }
     }
 }
