@@ -336,6 +336,7 @@ fn service_has_details_names_and_a_timeline() {
     wait_for_element(&page, ".track[aria-label*=day][aria-label$=critical]");
     wait_for_element(&page, ".track[aria-label*=week][aria-label$=critical]");
     page.wait_for_text("critical since ");
+    page.wait_for_text(" % in DNS");
     wait_for_recorded_failure(&agent);
     report(&agent, "passing", "");
     wait_for_element(&page, ".track[aria-label$=\"critical, then passing\"]");

@@ -67,9 +67,9 @@ function Lanes({ history, checks, minutes, namesNode }) {
     const spans = spansOf(instance, history, end);
     const note = noteOf(checks.filter((check) => check.Node === Node && check.ServiceID === ServiceID));
     return html`
-      <span title="${label} ${id}">${label} <span class="quiet">${shortId(id)}</span></span>
-      <${Track} name="${label}, ${PERIODS.get(minutes)}" spans=${spans} start=${end - minutes * 60_000} end=${end} />
-      <${Track} name="${label}, 1 week" spans=${spans} start=${end - WEEK_MINUTES * 60_000} end=${end} />
+      <span class="lane" title="${label} ${id}">${label} <span class="quiet">${shortId(id)}</span></span>
+      <${Track} name=${label} period=${PERIODS.get(minutes)} spans=${spans} start=${end - minutes * 60_000} end=${end} />
+      <${Track} name=${label} period="1 week" spans=${spans} start=${end - WEEK_MINUTES * 60_000} end=${end} />
       ${note && html`<p class="note">${note}</p>`}
     `;
   };
@@ -78,7 +78,6 @@ function Lanes({ history, checks, minutes, namesNode }) {
     ${
       Instances.length > 0 &&
       html`<div class="timeline">
-      <span /><span class="note">${PERIODS.get(minutes)}</span><span class="note">1 week</span>
       ${Instances.slice(from, from + LANE_ROWS).map(lane)}
     </div>`
     }
@@ -103,7 +102,7 @@ function noteOf(checks) {
 }
 
 /** @param {InstanceHistory} instance @param {InstanceHistories} history @param {number} end @returns {Span[]} */
-function spansOf({ Registered, Outages }, { Since, Gaps }, end) {
+function spansOf({ Registered, Outages, Kept = [] }, { Since, Gaps }, end) {
   /** @param {string} status @param {{ From: string | null, Until: string | null }} period @param {string} [why] */
   const span = (status, { From, Until }, why) => {
     const from = Math.max(Date.parse(From ?? Since), Date.parse(Since));
@@ -116,25 +115,32 @@ function spansOf({ Registered, Outages }, { Since, Gaps }, end) {
     ...Registered.map((period) => span("passing", period)),
     ...Gaps.map((gap) => span("unknown", gap, gap.Reason)),
     ...outages.map((outage) => span(outage.Status, outage, why(outage))),
+    ...Kept.map((period) => span("warning", period, "lictor-below-min keeps it in DNS")),
   ];
 }
 
-/** @param {{ name: string, spans: Span[], start: number, end: number }} properties */
-function Track({ name, spans, start, end }) {
+/** @param {{ name: string, period: string, spans: Span[], start: number, end: number }} properties */
+function Track({ name, period, spans, start, end }) {
   const percent = (/** @type {number} */ ms) => `${(100 * ms) / (end - start)}%`;
   const shown = spans.filter(({ from, until }) => until > start && from < end);
   const edges = shown.flatMap(({ from, until }) => [Math.max(from, start), until]).filter((time) => time < end);
-  const states = edges
+  const statuses = edges
     .sort((a, b) => a - b)
-    .map((time) => shown.findLast(({ from, until }) => from <= time && time < until)?.status ?? "not registered")
-    .filter((status, at, all) => status !== all[at - 1]);
+    .map((time) => shown.findLast(({ from, until }) => from <= time && time < until)?.status ?? "not registered");
+  const states = statuses.filter((status, at) => status !== statuses[at - 1]);
+  const timeIn = (/** @type {string} */ status) =>
+    edges.reduce((sum, time, at) => sum + (statuses[at] === status ? (edges[at + 1] ?? end) - time : 0), 0);
+  const inDns = timeIn("passing") + timeIn("warning");
+  const known = inDns + timeIn("critical");
+  // Rounding down keeps a short outage from looking like none.
+  const share = known > 0 ? `${Math.floor((10_000 * inDns) / known) / 100} % in DNS` : "";
   const label = states.slice(-STATES_MAX).join(", then ") || "not registered";
-  return html`<div class="track" role="img" aria-label="${name}: ${label}">
+  return html`<span class="note">${period}</span><div class="track" role="img" aria-label="${name}, ${period}: ${label}">
     ${shown.map(({ status, from, until, why }) => {
       const [first, last] = [Math.max(from, start), Math.min(until, end)];
       const style = { right: percent(end - last), width: percent(last - first) };
       const title = `${status} from ${timeText(from)} to ${timeText(last)}${why ? `: ${why}` : ""}`;
       return html`<span class=${status} style=${style} title=${title} />`;
     })}
-  </div>`;
+  </div><span class="note">${share}</span>`;
 }

@@ -32,6 +32,7 @@ type InstanceHistory = {
   ServiceID: string;
   Registered: { From: string | null; Until: string | null }[];
   Outages: Outage[];
+  Kept?: { From: string | null; Until: string | null }[];
 };
 type InstanceHistories = { Since: string; Gaps: Gap[]; Total: number; Instances: InstanceHistory[] };
 type CheckHistory = { Node: string; ServiceID: string; Status: string; Since: string; Approximate: boolean; Flaps: number };
