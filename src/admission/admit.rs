@@ -25,7 +25,7 @@ use crate::{
     },
 };
 use lictor_catalog::{
-    COMMAND_VERSION, Command, HostWrite, Invitation, Refusal, Secret, Subscribe, Table, Target, Text,
+    Command, HostWrite, Invitation, Refusal, Secret, Subscribe, Table, Target, Text, WITH_HOST_CHANGES,
     Watcher, acl::DefaultPolicy,
 };
 use lictor_cluster::{Consistency, Place, Sender, Server, WriteError, now, unix_nanos};
@@ -214,7 +214,8 @@ impl Admissions {
             }
             HostAction::Join { invitation, node, token, agent } => {
                 let raft = self.server.raft();
-                let is_upgraded = raft.command_version() == COMMAND_VERSION || raft.catalog().has_host_keys();
+                let is_upgraded =
+                    raft.command_version() >= WITH_HOST_CHANGES || raft.catalog().has_host_keys();
                 let stores_keys = self.context.keeper.is_some() && is_upgraded;
                 self.join(Candidate {
                     invitation: Invitation::id_of(invitation),

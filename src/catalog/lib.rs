@@ -53,6 +53,7 @@ use std::{borrow::Cow, sync::Arc};
 use ahash::{AHashMap, AHashSet};
 use uuid::Uuid;
 
+pub use access::WITH_HOST_CHANGES;
 pub use access::{
     ANONYMOUS, AclDifference, AclExport, AclId, AclRefusal, AclRow, AclWrite, AuthMethod, Authorization,
     Authorizers, BindingRule, Bootstrap, CloneToken, Denied, Link, Links, Need, NodeIdentity, OwnedRight,
@@ -108,6 +109,7 @@ pub use read::topology::{Branch, BranchKind, Neighbour, Topology};
 pub use read::view::View;
 pub use store::autopilot::{Autopilot, SetAutopilot};
 pub use store::coordinate::{Coordinate, CoordinatesVersion, NodeCoordinate, Position};
+pub use store::external_policy::ExternalPolicy;
 pub use store::kubernetes_names::KubernetesName;
 pub use store::kv::{Entry, KvVerb, KvWrite, LockDelay};
 pub use store::session::{Behavior, Session, SessionCheck, SessionWrite};
@@ -157,6 +159,7 @@ pub struct Catalog {
     virtual_pool: Stored<store::virtual_ip::VirtualPool>,
     virtual_addresses: Stored<store::virtual_ip::VirtualAddress>,
     kubernetes_names: Stored<KubernetesName>,
+    external_policy: Stored<ExternalPolicy>,
     #[cfg(test)]
     notes: Stored<table::note::Note>,
     /// Versions of the DNS zone. `None` until the first one is marked.

@@ -47,13 +47,17 @@ const DEFAULT_PORTS: [u16; 8] = [8300, 8301, 8302, 8500, 8501, 8502, 8503, 8600]
 
 /// The ranges that lead to the server's own host, or to the credentials that a cloud has for it. A wider network does not
 /// include them.
-const SENSITIVE_RANGES: [(IpAddr, u8); 6] = [
+const SENSITIVE_RANGES: [(IpAddr, u8); 9] = [
     (IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8),
     (IpAddr::V4(Ipv4Addr::new(169, 254, 0, 0)), 16),
     (IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)), 32),
     (IpAddr::V6(Ipv6Addr::LOCALHOST), 128),
     (IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), 10),
     (IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0)), 32),
+    // Azure, Google and Oracle.
+    (IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)), 32),
+    (IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)), 128),
+    (IpAddr::V6(Ipv6Addr::new(0xfd00, 0xc1, 0, 0, 0, 0, 0xa9fe, 0xa9fe)), 112),
 ];
 
 impl Guard {
@@ -89,14 +93,23 @@ impl Guard {
         if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST {
             return false;
         }
-        let has_address =
-            |range: &(IpAddr, u8)| Network::try_from(*range).is_ok_and(|range| range.contains(ip));
-        let prefix_min = SENSITIVE_RANGES.into_iter().find(has_address).map_or(0, |(_, prefix)| prefix);
+        let prefix_min = sensitive_prefix(ip).unwrap_or(0);
         self.settings.networks.iter().any(|network| {
             let (_, prefix): (IpAddr, u8) = (*network).into();
             network.contains(ip) && prefix >= prefix_min
         })
     }
+}
+
+/// Returns whether a network allows loopback, link-local or metadata addresses.
+pub fn is_sensitive(network: Network) -> bool {
+    let (ip, prefix) = network.into();
+    sensitive_prefix(ip).is_some_and(|prefix_min| prefix >= prefix_min)
+}
+
+fn sensitive_prefix(ip: IpAddr) -> Option<u8> {
+    let has_address = |range: &(IpAddr, u8)| Network::try_from(*range).is_ok_and(|range| range.contains(ip));
+    SENSITIVE_RANGES.into_iter().find(has_address).map(|(_, prefix)| prefix)
 }
 
 /// Returns whether a method of HTTP changes nothing at its target.
@@ -130,6 +143,9 @@ mod tests {
             (everything, "169.254.7.7:80", false),
             (everything, "[fe80::7]:80", false),
             ("fd00::/8", "[fd00:ec2::7]:80", false),
+            (everything, "168.63.129.16:80", false),
+            (everything, "[fd20:ce::254]:80", false),
+            (everything, "[fd00:c1::a9fe:a9fe]:80", false),
             (everything, "224.0.0.1:80", false),
             (everything, "255.255.255.255:80", false),
             ("0.0.0.0/32 127.0.0.0/8", "0.0.0.0:80", false),

@@ -4,6 +4,7 @@
 
 mod alias;
 mod counters;
+mod credentials;
 mod definition;
 mod guard;
 mod guarded;
@@ -16,8 +17,9 @@ mod spec;
 mod verdict;
 
 pub use counters::Counters;
+pub use credentials::without_credentials;
 pub use definition::{Alias, CheckSpec, Definition, Kind, ServiceDefinition, ServiceSpec, Thresholds, Tls};
-pub use guard::{ExternalSettings, Forbidden, Guard};
+pub use guard::{ExternalSettings, Forbidden, Guard, is_sensitive};
 pub use guarded::{GuardedProber, GuardedResult};
 pub use keys::{CheckKeys, ServiceKeys};
 pub use output::cut_output;

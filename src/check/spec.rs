@@ -60,6 +60,16 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Default timeout of all other checks.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
+impl Definition {
+    /// Returns a warning if no probe can end within the timeout. `id` names the check.
+    pub fn timeout_warning(&self, id: &str) -> Option<String> {
+        (self.timeout < Duration::from_millis(1)).then(|| {
+            let nanos = self.timeout.as_nanos();
+            format!("the check {id:?} has a timeout of {nanos} nanoseconds; expected a text with a unit, such as \"5s\"")
+        })
+    }
+}
+
 /// Returns the duration, or `None` if it is missing, zero or negative.
 fn positive(duration: &Option<DurationText>) -> Option<Duration> {
     let nanos = duration.as_ref().map_or(0, |duration| duration.nanos);

@@ -29,7 +29,7 @@ impl Verdict {
     }
 
     /// Continues with a status from before a restart, so that the thresholds also apply to the first result.
-    pub(crate) fn resume(thresholds: Thresholds, status: &Status) -> Self {
+    pub fn resume(thresholds: Thresholds, status: &Status) -> Self {
         match status {
             Status::Critical => Verdict { successes: 0, ..Verdict::new(thresholds) },
             _ => Verdict { failures: 0, ..Verdict::new(thresholds) },

@@ -15,7 +15,7 @@ use super::{
     inspect::{events, info, monitor, status, version},
     kv::{self, transfer},
     lock,
-    operator::{autopilot, confirm_failed, raft, recover, snapshot, usage},
+    operator::{autopilot, confirm_failed, external_checks, raft, recover, snapshot, usage},
     output::OutputFormat,
     prometheus, tls,
     traffic::{config_entry, grpc, intention},
@@ -216,6 +216,9 @@ pub enum Operator {
     /// Confirms the failure of members that failed together with many others
     #[command(after_help = "Example: lictor operator confirm-failed oak elm")]
     ConfirmFailed(WithServers<confirm_failed::ConfirmFailed>),
+    /// Prints or changes the networks in which the servers check hosts without an agent
+    #[command(after_help = "Example: lictor operator external-checks -allow 10.0.7.0/24")]
+    ExternalChecks(WithServers<external_checks::ExternalChecks>),
     /// Manages the servers that take part in Raft
     #[command(subcommand)]
     Raft(Raft),
@@ -367,6 +370,9 @@ impl Command {
             }
             Command::Operator(Operator::Autopilot(Autopilot::State(command))) => {
                 command.administer(autopilot::state)
+            }
+            Command::Operator(Operator::ExternalChecks(command)) => {
+                command.administer(external_checks::external_checks)
             }
             Command::Operator(Operator::ConfirmFailed(command)) => {
                 command.administer(confirm_failed::confirm_failed)

@@ -26,6 +26,7 @@ mod lock;
 mod operator;
 mod output;
 mod prometheus;
+mod service_name;
 mod tls;
 mod traffic;
 mod ui;

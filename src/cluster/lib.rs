@@ -56,7 +56,7 @@ pub use clock::{now, unix_nanos};
 pub use datacenters::known::{Datacenter, DatacenterError, Datacenters, RemoteServer};
 pub use identity::{COMPATIBLE_VERSION, Identity};
 pub use known_servers::stored_datacenter_id;
-pub use leader::external::report::NEVER_CHECKED;
+pub use leader::external::report::{NEVER_CHECKED, is_external_note};
 pub use leader::{
     AclReplicationStatus, EXTERNAL_META, ExternalChecks, ExternalHost, MassFailure, Suspicion, Term,
 };

@@ -199,7 +199,10 @@ fn apply(catalog: &mut Catalog, recent: &RecentChanges, entries: Vec<Entry<Types
             }
             is_replaced |= changes.topics.contains(&Topic::Everything);
             rows.extend(
-                changes.rows.into_iter().filter(|row| matches!(row, RowKey::Node(_) | RowKey::Instance(..))),
+                changes
+                    .rows
+                    .into_iter()
+                    .filter(|row| matches!(row, RowKey::Node(_) | RowKey::Instance(..) | RowKey::Record(_))),
             );
             applied.topics.extend(changes.topics);
             reply

@@ -357,6 +357,8 @@ pub struct Report {
     pub has_leader: bool,
     /// Number of proxies without an agent that have a stream to it. `None` if it has no gRPC port.
     pub proxies: Option<usize>,
+    /// A digest of its block `lictor.external_checks`. `None` before 0.3.0.
+    pub external_checks: Option<u32>,
 }
 
 /// Asks a server to take part in a new datacenter.

@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::support::{exchange_bytes, fresh_address, run, site::Site, wait_for};
+use crate::support::{Process, exchange_bytes, fresh_address, run, site::Site, wait_for};
 
 /// An HTTP server that redirects `/to/ADDRESS` to that address, and answers everything else with a secret.
 struct Target {
@@ -128,4 +128,32 @@ fn server_sends_only_what_its_configuration_allows() {
     wait_for_check(&site, "post", "passing", "200 OK Output: secret");
     wait_for_check(&site, "agent", "passing", "Success");
     assert!(!outside.has_received("") && !local.has_received("") && !program_ran.exists());
+}
+
+#[test]
+fn reload_reads_the_authorities_of_the_system() {
+    let mut site = Site::start("oak", &[]);
+    let ip = site.address;
+    site.folder.write(
+        "external.hcl",
+        &format!(r#"lictor {{ external_checks {{ networks = ["{ip}"], allow_agent_ports = true }} }}"#),
+    );
+    site.folder.write("keys/system.pem", "");
+    let system = site.folder.join("keys/system.pem");
+    site.agent = None;
+    let mut agent = site.command(&["agent", &format!("-config-dir={}", site.folder.display())]);
+    site.agent = Some(Process::start(agent.env("SSL_CERT_FILE", &system).env_remove("SSL_CERT_DIR")));
+    site.run_until(&["status"], |status| status.is_success());
+
+    let flags =
+        [format!("-address={ip}"), format!("-tcp={ip}:8501"), "-check-tls".into(), "-interval=1s".into()];
+    let register = |more: &[&str]| {
+        run(site.command(&["services", "register", "-external", "-node=rds"]).args(&flags).args(more))
+            .success()
+    };
+    assert!(register(&["-name=any", "-check-skip-verify"]).contains("is passing"));
+    assert!(register(&["-name=pay"]).contains("is critical"));
+    std::fs::copy(site.folder.join("keys/ca.pem"), system).unwrap();
+    run(&mut site.command(&["reload"])).success();
+    wait_for_check(&site, "service:pay", "passing", "Success");
 }

@@ -190,8 +190,10 @@ fn both_commands_agree_at_both_agents_whichever_is_upgraded() {
         });
         let [mut expected, current] = if server == released { [of_oak, of_fir] } else { [of_fir, of_oak] };
         assert!(!expected.is_empty());
-        // This is the only kind that the release lacks.
-        expected.insert(r#"kind="host_missing""#.into());
+        // These are the only kinds that the release lacks.
+        expected.extend(
+            ["check_stopped", "host_missing", "instance_removed"].map(|kind| format!("kind={kind:?}")),
+        );
         assert_eq!(current, expected);
     }
 }

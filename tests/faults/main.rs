@@ -14,6 +14,7 @@ mod writes;
 
 mod containers;
 mod crash_recovery;
+mod external_database;
 mod full_disk;
 mod hanging_disk;
 mod hosts;

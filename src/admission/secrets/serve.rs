@@ -13,7 +13,7 @@ use crate::{
         sign::SignError,
     },
 };
-use lictor_catalog::{COMMAND_VERSION, HostWrite, SecretsWrite, Subscribe};
+use lictor_catalog::{HostWrite, SecretsWrite, Subscribe, WITH_HOST_CHANGES};
 use lictor_gossip::Kind;
 use lictor_io::net::tls::host_key_id;
 use lictor_rpc::{
@@ -68,7 +68,9 @@ impl Admissions {
         match write {
             Some(_) if !is_leader => return Ok(None),
             // While a server has 0.1.0, the host gets no more than it has, and reports again later.
-            Some(write) if raft.command_version() == COMMAND_VERSION => propose(&self.server, *write).await?,
+            Some(write) if raft.command_version() >= WITH_HOST_CHANGES => {
+                propose(&self.server, *write).await?
+            }
             _ => {}
         }
         let catalog = raft.catalog();

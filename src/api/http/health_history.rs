@@ -2,10 +2,11 @@
 
 use std::fmt;
 
-use chrono::{DateTime, NaiveDateTime, SecondsFormat, Utc};
+use chrono::{DateTime, SecondsFormat, Utc};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
-use lictor_catalog::{ChangeCause, Level, Text, View, acl::Resource, syntax::parse_duration};
+use super::typed_time::TypedTime;
+use lictor_catalog::{ChangeCause, Level, Text, View, acl::Resource};
 
 /// A history, as the HTTP API sees it. Errors are texts for the client.
 pub trait HealthHistory: Send + Sync {
@@ -28,6 +29,8 @@ pub struct HistoryQuery {
     /// Empty for all services.
     pub services: Vec<String>,
     pub node: Option<String>,
+    /// Only lists of instances use it.
+    pub tag: Option<String>,
     pub since: Time,
     pub until: Time,
 }
@@ -40,7 +43,7 @@ pub type Position = (u64, u32);
 pub struct Time(pub i64);
 
 /// The response of `/v1/health/history`.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct EventList {
     /// Start of the history.
@@ -60,7 +63,7 @@ pub struct EventList {
     pub position: Option<Position>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct HistoryEvent {
     pub time: Time,
@@ -85,6 +88,9 @@ pub struct HistoryEvent {
     /// The number of changes, if the event replaces several of a flapping check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub changes: Option<u32>,
+    /// The index of the catalog after the change. 0 from a server before 0.3.0.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub index: u64,
 }
 
 /// A time in which changes may be missing, or may have a wrong time.
@@ -97,7 +103,7 @@ pub struct Gap {
 }
 
 /// The response of `/v1/health/history/instances`.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct InstanceList {
     /// Start of the history, or of the part of it that was read.
@@ -110,7 +116,7 @@ pub struct InstanceList {
 }
 
 /// An instance, or a node if `service` is empty.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct InstanceHistory {
     pub node: Text,
@@ -120,6 +126,9 @@ pub struct InstanceHistory {
     pub registered: Vec<Period>,
     /// Those of its own checks and of its node's checks, oldest first.
     pub outages: Vec<Outage>,
+    /// When `lictor-below-min` has kept it in DNS despite an outage.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<Period>,
 }
 
 /// A period. Without `from` it has begun before the time of the query, and without `until` it lasts beyond it.
@@ -135,7 +144,7 @@ pub struct Period {
 #[serde(rename_all = "PascalCase", default)]
 pub struct Outage {
     pub from: Time,
-    /// `None` if it lasts beyond the time of the query.
+    /// `None` if it still lasts.
     pub until: Option<Time>,
     pub status: Level,
     #[serde(rename = "CheckID")]
@@ -148,10 +157,13 @@ pub struct Outage {
     pub is_approximate: bool,
     /// The number of changes if the check has flapped during this time, and otherwise 0.
     pub changes: u32,
+    /// The index of the event with which it has begun.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub index: u64,
 }
 
 /// The response of `/v1/health/history/checks`.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct CheckList {
     pub checks: Vec<CheckHistory>,
@@ -174,6 +186,10 @@ pub struct CheckHistory {
     pub is_approximate: bool,
     /// The number of changes in the last 10 minutes if it flaps, and otherwise 0.
     pub flaps: u32,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl HistoryQuery {
@@ -202,33 +218,13 @@ impl Time {
         Time(lictor_io::clock::since_1970().as_millis() as i64)
     }
 
-    /// Parses a time in the past: `12h` or `7d` before `now`, the last `03:12` in UTC, `2026-03-01 03:12` in UTC, or
-    /// RFC 3339. Returns its first and its last millisecond, because `03:12` means a whole minute.
+    /// Returns the first and the last millisecond of a [`TypedTime`].
     ///
     /// # Errors
     /// Says which forms are expected.
     pub fn parse(text: &str, now: Time) -> Result<(Time, Time), String> {
-        let span = |first: i64, length: i64| (Time(first), Time(first + length - 1));
-        let with_date = |text: &str| {
-            [("%F %T", Time::SECOND), ("%F %R", Time::MINUTE)].into_iter().find_map(|(format, length)| {
-                Some((NaiveDateTime::parse_from_str(text, format).ok()?.and_utc().timestamp_millis(), length))
-            })
-        };
-        let age = match text.strip_suffix('d') {
-            Some(days) => days.parse::<u16>().ok().map(|days| i64::from(days) * Time::DAY),
-            None => parse_duration(text).ok().map(|age| age.nanos / 1_000_000).filter(|age| *age >= 0),
-        };
-        if let Some(age) = age {
-            Ok(span(now.0 - age, 1))
-        } else if let Ok(time) = DateTime::parse_from_rfc3339(text) {
-            Ok(span(time.timestamp_millis(), if text.contains('.') { 1 } else { Time::SECOND }))
-        } else if let Some((first, length)) = with_date(&text.replacen('T', " ", 1)) {
-            Ok(span(first, length))
-        } else if let Some((first, length)) = with_date(&format!("{} {text}", now.utc().format("%F"))) {
-            Ok(span(if first > now.0 { first - Time::DAY } else { first }, length))
-        } else {
-            Err("expected a time in UTC such as 03:12 or \"2026-03-01 03:12:07\", or an age such as 12h or 7d".into())
-        }
+        let typed = TypedTime::parse(text, now.0).map_err(|error| error.to_string())?;
+        Ok((Time(typed.first), Time(typed.last)))
     }
 
     /// Returns the time of day in UTC, with the date unless it is in the 24 hours before `now`.
@@ -258,31 +254,5 @@ impl<'de> Deserialize<'de> for Time {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Time, D::Error> {
         let time = DateTime::parse_from_rfc3339(&String::deserialize(deserializer)?);
         time.map(|time| Time(time.timestamp_millis())).map_err(D::Error::custom)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn time_has_the_length_of_its_last_unit() {
-        let now = Time::parse("2026-03-02T10:00:00Z", Time(0)).unwrap().0;
-        let parse =
-            |text| Time::parse(text, now).map(|(first, last)| format!("{first} {}", last.0 - first.0 + 1));
-        for (text, expected) in [
-            ("03:12", "2026-03-02T03:12:00.000Z 60000"),
-            ("23:12:07", "2026-03-01T23:12:07.000Z 1000"),
-            ("2026-02-01 03:12", "2026-02-01T03:12:00.000Z 60000"),
-            ("2026-02-01T03:12:07+01:00", "2026-02-01T02:12:07.000Z 1000"),
-            ("2026-02-01T03:12:07.250Z", "2026-02-01T03:12:07.250Z 1"),
-            ("12h", "2026-03-01T22:00:00.000Z 1"),
-            ("7d", "2026-02-23T10:00:00.000Z 1"),
-        ] {
-            assert_eq!(parse(text).as_deref(), Ok(expected), "{text}");
-        }
-        for text in ["", "12", "-1h", "25:00", "yesterday", "99999999d", "2026-02-30 03:12"] {
-            assert!(parse(text).is_err(), "{text}");
-        }
     }
 }

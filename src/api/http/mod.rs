@@ -35,6 +35,7 @@ pub(crate) mod settings;
 mod sign_in_codes;
 pub mod status;
 pub(crate) mod transport;
+mod typed_time;
 pub(crate) mod v1;
 
 pub use agent::{
@@ -55,6 +56,7 @@ pub use request::Api;
 pub use response::proxy::{Key, PROXY, Shape, decode_proxy, stored_proxy};
 pub use settings::{Limits, Mode, Rates, Settings, UnixSocket, response_header};
 pub use transport::serve::{BindError, Server, UnixError, bind_all};
+pub use typed_time::{ParseTimeError, TypedTime};
 pub use v1::{agent::definition::decode_service, decoders::DECODERS};
 #[cfg(any(test, debug_assertions))]
 pub use {filter::fuzz as filter_fuzz, v1::fuzz};

@@ -57,7 +57,7 @@ pub use records::{
 pub use refusal::AclRefusal;
 pub use secrets::{GossipKey, KeyChange, LockOut, Rotation, RotationStep, SecretsWrite, SharedSecrets};
 pub use templated::{PolicyTemplate, TemplatedPolicy};
-pub(crate) use version::WITH_HOST_CHANGES;
+pub use version::WITH_HOST_CHANGES;
 pub use write::{AclWrite, Bootstrap, CloneToken, Link, RoleWrite, TokenWrite};
 
 /// Accessor ID of the token that is used for requests without a token.

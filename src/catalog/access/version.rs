@@ -11,7 +11,7 @@ const FIRST: u32 = 4;
 /// The version that introduced templated policies, binding rules for policies, and logins from Kubernetes.
 const WITH_TEMPLATES: u32 = 7;
 /// The version that introduced ephemeral hosts, changes of the services of a host, the keys of hosts, and rotations.
-pub(crate) const WITH_HOST_CHANGES: u32 = 8;
+pub const WITH_HOST_CHANGES: u32 = 8;
 /// The version that introduced the templated policies for Nomad.
 const WITH_NOMAD_TEMPLATES: u32 = 8;
 

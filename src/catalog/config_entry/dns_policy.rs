@@ -16,10 +16,10 @@ pub struct DnsPolicy {
     pub dns_slot: Slot,
 }
 
-const PERCENT_KEY: &str = "lictor-min-healthy";
-const BELOW_KEY: &str = "lictor-below-min";
-const DATACENTERS_KEY: &str = "lictor-datacenters";
-const SPREAD_KEY: &str = "lictor-spread";
+pub(super) const PERCENT_KEY: &str = "lictor-min-healthy";
+pub(super) const BELOW_KEY: &str = "lictor-below-min";
+pub(super) const DATACENTERS_KEY: &str = "lictor-datacenters";
+pub(super) const SPREAD_KEY: &str = "lictor-spread";
 /// Maximum number of datacenters in `lictor-datacenters`. An entry with more is rejected.
 const DATACENTERS_MAX: usize = 16;
 

@@ -147,6 +147,10 @@ impl Catalog {
         self.config_entries.lookups.dns.policies.iter()
     }
 
+    pub(crate) fn dns_policy_map(&self) -> imbl::OrdMap<Key, Arc<DnsPolicy>> {
+        self.config_entries.lookups.dns.policies.clone()
+    }
+
     /// Returns the services that have opted in, in lower case. One may occur twice.
     pub fn dns_services(&self) -> impl Iterator<Item = &Key> {
         self.config_entries.lookups.dns.names.iter().map(|(name, _)| name)

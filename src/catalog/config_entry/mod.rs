@@ -20,6 +20,7 @@ mod filter_fields;
 mod intentions;
 mod merge;
 mod mesh;
+mod near_misses;
 mod resolver;
 mod router;
 mod splitter;

@@ -1,6 +1,6 @@
 //! IP networks in CIDR notation, used in access rules.
 
-use std::{net::IpAddr, str::FromStr};
+use std::{fmt, net::IpAddr, str::FromStr};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,13 @@ impl TryFrom<(IpAddr, u8)> for Network {
 impl From<Network> for (IpAddr, u8) {
     fn from(Network { ip, prefix }: Network) -> Self {
         (ip, prefix)
+    }
+}
+
+impl fmt::Display for Network {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        let first = IpNet::new(self.ip, self.prefix).map_or(self.ip, |network| network.network());
+        write!(formatter, "{first}/{}", self.prefix)
     }
 }
 

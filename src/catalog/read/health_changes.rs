@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Catalog, Check, HashMap, Health, Instance, Key, NODE_MAINTENANCE, NodeEntry, RESTORED_SERF_HEALTH,
-    RowKey, SERF_HEALTH, SERVICE_MAINTENANCE, Text, fold, output_or_reason,
+    RecordKey, RowKey, SERF_HEALTH, SERVICE_MAINTENANCE, Text,
+    config_entry::{DnsPolicy, EntryKind},
+    fold, output_or_reason,
 };
 
 /// The nodes, instances and checks of one version of the catalog. It is cheap to create.
@@ -14,6 +16,7 @@ use crate::{
 pub struct CatalogHealth {
     index: u64,
     nodes: HashMap<Key, Arc<NodeEntry>>,
+    policies: imbl::OrdMap<Key, Arc<DnsPolicy>>,
 }
 
 /// A new status of a check, or without `check` the registration or removal of a node or an instance. It is stored.
@@ -49,6 +52,15 @@ pub struct HealthChange {
     /// Set if this is the last of several changes of a flapping check. `status` and `health` then span all of them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub merged: Option<MergedChanges>,
+    /// The tags that an instance had until it was removed, or got others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub former_tags: Option<Arc<[Text]>>,
+    /// Whether an instance was removed together with the node of its agent.
+    #[serde(rename = "left", skip_serializing_if = "std::ops::Not::not")]
+    pub has_host_left: bool,
+    /// Set if only [`CatalogHealth::share`] of the service has changed, from this value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub former_share: Option<u8>,
 }
 
 /// Changes of a check that are only counted.
@@ -95,7 +107,17 @@ const OUTPUT_BYTES_MAX: usize = 300;
 
 impl CatalogHealth {
     pub fn of(catalog: &Catalog) -> CatalogHealth {
-        CatalogHealth { index: catalog.index, nodes: catalog.nodes.clone() }
+        CatalogHealth {
+            index: catalog.index,
+            nodes: catalog.nodes.clone(),
+            policies: catalog.dns_policy_map(),
+        }
+    }
+
+    /// Returns the healthy percentage below which DNS returns the failing instances of a service. 0 if it never does.
+    pub fn share(&self, service: &str) -> u8 {
+        let policy = self.policies.get(service).filter(|policy| policy.allows_failing);
+        policy.map_or(0, |policy| policy.healthy_percent_min)
     }
 
     pub fn index(&self) -> u64 {
@@ -107,6 +129,16 @@ impl CatalogHealth {
         let (node, instance) = match row {
             RowKey::Node(node) => (node, ""),
             RowKey::Instance(node, id) => (node, &**id),
+            RowKey::Record(RecordKey::ConfigEntries((EntryKind::ServiceDefaults, service)))
+                if self.share(service) != former.share(service) =>
+            {
+                let former_share = Some(former.share(service));
+                return changes.push(HealthChange {
+                    service: service.clone(),
+                    former_share,
+                    ..HealthChange::default()
+                });
+            }
             _ => return,
         };
         let (before, after) = (former.owner(node, instance), self.owner(node, instance));
@@ -116,6 +148,11 @@ impl CatalogHealth {
             compare_owners(None, after, changes);
         } else {
             compare_owners(before, after, changes);
+        }
+        let is_removed = !instance.is_empty() && before.is_some() && after.is_none();
+        if let Some(removal) = changes.last_mut().filter(|_| is_removed && !self.nodes.contains_key(node)) {
+            removal.has_host_left =
+                former.owner(node, "").is_some_and(|node| node.find(SERF_HEALTH).is_some());
         }
     }
 
@@ -244,8 +281,10 @@ fn compare_owners(before: Option<Owner>, after: Option<Owner>, changes: &mut Vec
             changes.push(owner.check_change(check, [Some(level(check)), None], health));
         }
     }
-    if after.is_none() {
-        changes.push(owner.change(ChangeCause::Removal, health));
+    let [former_tags, tags] = [before, after].map(|owner| Some(&owner?.instance?.service.tags));
+    if after.is_none() || before.is_some() && former_tags != tags {
+        let cause = if after.is_none() { ChangeCause::Removal } else { ChangeCause::Registration };
+        changes.push(HealthChange { former_tags: former_tags.cloned(), ..owner.change(cause, health) });
     }
 }
 

@@ -48,6 +48,14 @@ impl View {
         self.has(Resource::Service, &*instance.service.name) && self.has_node(&instance.node)
     }
 
+    pub fn may_write_check(&self, check: &Check) -> bool {
+        let right = match &*check.service_name {
+            "" => Right::new(Resource::Node, Operation::Write, &*check.node),
+            service => Right::new(Resource::Service, Operation::Write, service),
+        };
+        self.authorization.as_ref().is_none_or(|authorization| authorization.may(&right))
+    }
+
     /// Returns whether responses may contain this check of a node or a service.
     pub fn has_check(&self, check: &Check) -> bool {
         let is_of_node = check.service_name.is_empty();
@@ -97,7 +105,16 @@ impl View {
         }
         let mut permitted = NodeEntry::clone(entry);
         let is_permitted = |instance: &&Arc<Instance>| self.has(Resource::Service, &*instance.service.name);
-        permitted.instances = entry.instances().filter(is_permitted).cloned().collect();
+        // Definitions may have passwords, and no agent needs those of another node.
+        let strip = |checks: &[Arc<Check>]| -> Arc<[_]> {
+            checks.iter().map(|check| Arc::new(Check { definition: None, ..Check::clone(check) })).collect()
+        };
+        permitted.checks = strip(&entry.checks);
+        let stripped = |instance: &Arc<Instance>| {
+            let checks = strip(&instance.checks);
+            Arc::new(Instance { checks, node_checks: permitted.checks.clone(), ..Instance::clone(instance) })
+        };
+        permitted.instances = entry.instances().filter(is_permitted).map(stripped).collect();
         Some(Arc::new(permitted))
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod autopilot;
 pub(crate) mod coordinate;
+pub(crate) mod external_policy;
 pub(crate) mod kubernetes_names;
 pub(crate) mod kv;
 pub(crate) mod session;

@@ -32,6 +32,7 @@ pub enum Table {
     Invitations,
     AgentsAuthority,
     KubernetesNames,
+    ExternalPolicy,
     #[cfg(test)]
     Notes,
 }
@@ -127,5 +128,6 @@ tables! {
     Invitations(crate::Invitation) in acls.invitations,
     AgentsAuthority(crate::AgentsAuthority) in acls.authority,
     KubernetesNames(crate::KubernetesName) in kubernetes_names,
+    ExternalPolicy(crate::ExternalPolicy) in external_policy,
     #[cfg(test)] Notes(crate::table::note::Note) in notes,
 }

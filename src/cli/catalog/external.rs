@@ -1,18 +1,20 @@
-//! `lictor services register -external` and `deregister -external`: instances on hosts without an agent, which are
+//! `-external` of `lictor services` and `lictor maint`: instances on hosts without an agent, which are
 //! written directly to the catalog.
 
 use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
 
 use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::{duration_text, parse_duration},
-    output::{print, print_error},
+    output::{print, print_error, value_line},
 };
-use lictor_cluster::{EXTERNAL_META, NEVER_CHECKED};
+use lictor_catalog::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
+use lictor_cluster::{EXTERNAL_META, is_external_note};
 
 /// The flags for the check of an instance.
 #[derive(Args, Default, PartialEq)]
@@ -35,10 +37,45 @@ pub struct CheckFlags {
     /// time limit of each run (default: 5s)
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     timeout: Option<Duration>,
+    /// with -tcp or -grpc: use TLS
+    #[arg(long)]
+    check_tls: bool,
+    /// name that the certificate of the target must have (default: its host)
+    #[arg(long, value_name = "NAME")]
+    check_server_name: Option<String>,
+    /// accept any certificate of the target
+    #[arg(long)]
+    check_skip_verify: bool,
+}
+
+/// The flags that select a host without an agent.
+#[derive(Args)]
+pub struct HostFlags {
+    /// change a host without an agent
+    #[arg(long)]
+    external: bool,
+    /// with -external: address of the host
+    #[arg(long)]
+    address: Option<String>,
+    /// with -external: name of its node, instead of -address
+    #[arg(long)]
+    node: Option<String>,
+    /// with -external: its datacenter (default: that of the agent)
+    #[arg(long, value_name = "NAME", requires = "external")]
+    datacenter: Option<String>,
 }
 
 const INTERVAL: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for which a registration waits for its first result, besides the timeouts of two servers.
+const RESULT_WAIT: Duration = Duration::from_secs(5);
+const POLL_PAUSE: Duration = Duration::from_millis(100);
+
+/// The catalog keeps no token of a registration, so these commands may use that of the administrator.
+pub fn client_for(mut client: Client, datacenter: Option<String>) -> Client {
+    client.prefer_datacenter(datacenter);
+    client.for_administrator()
+}
 
 /// Registers a service, which has the format of the agent's API, at its own address.
 pub async fn register(
@@ -70,39 +107,108 @@ pub async fn register(
     let body = json!({
         "Node": node, "Address": address, "ID": former["ID"], "NodeMeta": former["Meta"],
         "TaggedAddresses": former["TaggedAddresses"], "Locality": former["Locality"],
-        "Service": service, "Checks": checks,
+        "Service": service, "Checks": checks, "Datacenter": client.datacenter(),
     });
-    client.ok(Request::put("/v1/catalog/register").body(body.to_string())).await.context(&context)?;
+    let response =
+        client.ok(Request::put("/v1/catalog/register").body(body.to_string())).await.context(&context)?;
     print(format_args!("Registered service: {name}"))?;
-    warn_if_never_checked(client, &name, &node).await;
+    if checks.is_empty() || response.warning.unwrap_or_default().split("; ").any(is_external_note) {
+        return Ok(());
+    }
+    let wait = check.timeout.unwrap_or(TIMEOUT).saturating_mul(2).saturating_add(RESULT_WAIT);
+    match timeout(wait, first_result(client, &node, &checks[0]["CheckID"])).await {
+        Ok(check) => print(format_args!(
+            "Its check is {}: {}",
+            value_line(&check["Status"]),
+            value_line(&check["Output"])
+        ))?,
+        Err(_) => {
+            print_error(format_args!("Warning: its check has no result yet; see `lictor explain {name}`"))
+        }
+    }
     Ok(())
 }
 
-/// Removes an instance. Without `id`, it removes the node with all its instances.
-pub async fn deregister(
-    client: &Client,
-    node: Option<String>,
-    address: Option<String>,
-    id: Option<String>,
-) -> Outcome {
-    let node = node.or_else(|| address.as_deref().map(node_name));
-    let node = node.ok_or_else(|| Failure::new("-external requires -address or -node."))?;
-    let context = "Error deregistering";
-    let found = read_node(client, &node, context).await?;
-    let found = found.ok_or_else(|| Failure::new(format!("{context}: the catalog has no node {node:?}")))?;
-    let has_instance = |id: &str| {
-        found["Services"]
-            .as_object()
-            .is_some_and(|all| all.keys().any(|known| known.eq_ignore_ascii_case(id)))
-    };
-    if let Some(id) = id.as_ref().filter(|id| !has_instance(id)) {
-        return Err(Failure::new(format!("{context}: the node {node:?} has no instance {id:?}")));
+/// Returns a check once the leader has run or refused it.
+async fn first_result(client: &Client, node: &str, id: &Value) -> Value {
+    loop {
+        let checks: Vec<Value> =
+            client.read(Request::get(format!("/v1/health/node/{node}"))).await.unwrap_or_default();
+        let has_result =
+            |check: &Value| check["CheckID"] == *id && (check["Output"] != "" || check["Interval"] != "");
+        match checks.into_iter().find(has_result) {
+            Some(check) => return check,
+            None => sleep(POLL_PAUSE).await,
+        }
     }
-    let body = json!({"Node": node, "ServiceID": id.as_deref().unwrap_or_default()});
+}
+
+/// Removes an instance. Without `id`, it removes the node with all its instances.
+pub async fn deregister(client: Client, host: HostFlags, id: Option<String>) -> Outcome {
+    let context = "Error deregistering";
+    let (client, node) = host.find(client, id.as_deref(), context).await?;
+    let body = json!({"Datacenter": client.datacenter(), "Node": node, "ServiceID": id.as_deref().unwrap_or_default()});
     client.ok(Request::put("/v1/catalog/deregister").body(body.to_string())).await.context(context)?;
     match id {
         Some(id) => print(format_args!("Deregistered service: {id}")),
         None => print(format_args!("Deregistered node: {node}")),
+    }
+}
+
+/// Enables the maintenance mode of an instance or of its node, or without a reason disables it.
+pub async fn maintain(
+    client: Client,
+    host: HostFlags,
+    id: Option<String>,
+    reason: Option<String>,
+) -> Outcome {
+    let context = "Error changing the maintenance mode";
+    let (client, node) = host.find(client, id.as_deref(), context).await?;
+    let (kind, check_id) = match &id {
+        Some(id) => ("Service", format!("{SERVICE_MAINTENANCE}{id}")),
+        None => ("Node", NODE_MAINTENANCE.into()),
+    };
+    let check = json!({
+        "CheckID": check_id, "Name": format!("{kind} Maintenance Mode"), "Type": "maintenance", "Status": "critical",
+        "ServiceID": id, "Notes": reason,
+    });
+    let (path, mut body, done) = match reason {
+        Some(_) => {
+            ("/v1/catalog/register", json!({"Node": node, "SkipNodeUpdate": true, "Check": check}), "enabled")
+        }
+        None => ("/v1/catalog/deregister", json!({"Node": node, "CheckID": check_id}), "disabled"),
+    };
+    body["Datacenter"] = client.datacenter().into();
+    client.ok(Request::put(path).body(body.to_string())).await.context(context)?;
+    print(format_args!("{kind} maintenance is now {done} for {:?}", id.unwrap_or(node)))
+}
+
+impl HostFlags {
+    pub fn is_external(&self) -> Result<bool, Failure> {
+        if !self.external && (self.node.is_some() || self.address.is_some()) {
+            return Err(Failure::new("-address and -node require -external."));
+        }
+        Ok(self.external)
+    }
+
+    /// Returns the client for the host's datacenter, and the name of its node. That must exist, with the instance `id`.
+    async fn find(
+        self,
+        client: Client,
+        id: Option<&str>,
+        context: &str,
+    ) -> Result<(Client, String), Failure> {
+        let client = client_for(client, self.datacenter);
+        let node = self.node.or_else(|| self.address.as_deref().map(node_name));
+        let node = node.ok_or_else(|| Failure::new("-external requires -address or -node."))?;
+        let found = read_node(&client, &node, context).await?;
+        let found =
+            found.ok_or_else(|| Failure::new(format!("{context}: the catalog has no node {node:?}")))?;
+        let mut known = found["Services"].as_object().into_iter().flat_map(|all| all.keys());
+        if let Some(id) = id.filter(|id| !known.any(|known| known.eq_ignore_ascii_case(id))) {
+            return Err(Failure::new(format!("{context}: the node {node:?} has no instance {id:?}")));
+        }
+        Ok((client, node))
     }
 }
 
@@ -137,7 +243,20 @@ impl CheckFlags {
         }
         let interval = duration_text(self.interval.unwrap_or(INTERVAL));
         let timeout = duration_text(self.timeout.unwrap_or(TIMEOUT));
-        Ok(Some(json!({key: target, "Interval": interval, "Timeout": timeout})))
+        let mut definition = json!({key: target, "Interval": interval, "Timeout": timeout});
+        match key {
+            "TCP" | "GRPC" if self.check_tls => definition[format!("{key}UseTLS")] = true.into(),
+            _ if target.starts_with("https://") => {}
+            _ if self.check_tls || self.check_skip_verify || self.check_server_name.is_some() => {
+                return Err(Failure::new(
+                    "The flags for TLS require a URL with https, or -check-tls with -tcp or -grpc.",
+                ));
+            }
+            _ => return Ok(Some(definition)),
+        }
+        definition["TLSServerName"] = self.check_server_name.as_deref().unwrap_or_default().into();
+        definition["TLSSkipVerify"] = self.check_skip_verify.into();
+        Ok(Some(definition))
     }
 }
 
@@ -158,14 +277,4 @@ async fn read_node(client: &Client, node: &str, context: &str) -> Result<Option<
         return Err(Failure::new(text));
     }
     Ok(found)
-}
-
-/// Prints why the servers will not run the check, as far as they know it already.
-async fn warn_if_never_checked(client: &Client, service: &str, node: &str) {
-    let request = Request::get("/v1/agent/explain").with("name", service);
-    let Ok(explanation) = client.read::<Value>(request).await else { return };
-    let notes = explanation["Notes"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    for note in notes.filter(|note| note.starts_with(NEVER_CHECKED) && note.contains(&format!(" {node} "))) {
-        print_error(format!("Warning: {note}"));
-    }
 }

@@ -10,6 +10,7 @@ use crate::{
     failure::{Outcome, ResultExt},
     flags::{Pair, parse_pair},
     output::{OutputFormat, print, print_error, print_json, print_line, table, wide_table},
+    service_name,
 };
 
 #[derive(Args)]
@@ -83,9 +84,12 @@ pub async fn datacenters(client: Client, output: OutputFormat) -> Outcome {
         .print(&output, "Error listing datacenters", |names: Vec<String>| names.iter().try_for_each(print))
 }
 
-pub async fn nodes(client: Client, arguments: Nodes) -> Outcome {
+pub async fn nodes(mut client: Client, mut arguments: Nodes) -> Outcome {
+    let tags = service_name::resolve(&mut client, &mut arguments.service).await;
     let request = match arguments.service {
-        Some(service) if !service.is_empty() => Request::get(format!("/v1/catalog/service/{service}")),
+        Some(service) if !service.is_empty() => {
+            Request::get(format!("/v1/catalog/service/{service}")).with_any("tag", tags)
+        }
         _ => Request::get("/v1/catalog/nodes"),
     };
     let is_near = arguments.near.as_ref().is_some_and(|node| !node.is_empty());

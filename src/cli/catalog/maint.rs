@@ -8,11 +8,12 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::external::{self, HostFlags};
 use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::parse_duration,
-    output::{print, print_error, value_text},
+    output::{print, value_text},
 };
 use lictor_catalog::{HOST_SHUTDOWN, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use lictor_cluster::local::SPREAD_TIME;
@@ -42,6 +43,8 @@ pub struct Maint {
     /// take this host out of DNS until its agent starts again; systemd runs this at a shutdown
     #[arg(long)]
     shutdown: bool,
+    #[command(flatten)]
+    host: HostFlags,
 }
 
 #[derive(Deserialize)]
@@ -63,7 +66,13 @@ const PROBE_PAUSE: Duration = Duration::from_millis(500);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 pub async fn maint(client: Client, arguments: Maint) -> Outcome {
-    let Maint { enable, disable, reason, service, wait, timeout, shutdown } = arguments;
+    let Maint { enable, disable, reason, service, wait, timeout, shutdown, host } = arguments;
+    if host.is_external()? {
+        if enable == disable || wait || shutdown || timeout.is_some() {
+            return Err(Failure::new("-external requires either -enable or -disable, and cannot wait"));
+        }
+        return external::maintain(client, host, service, enable.then(|| reason.unwrap_or_default())).await;
+    }
     if timeout.is_some() && !wait {
         return Err(Failure::new("-timeout requires -wait"));
     }
@@ -103,8 +112,7 @@ pub async fn maint(client: Client, arguments: Maint) -> Outcome {
     if enable {
         request = request.with("reason", reason);
     }
-    let response = client.ok(request).await.context(&format!("Error {doing} {what} maintenance"))?;
-    response.warning.iter().for_each(|warning| print_error(format_args!("Warning: {warning}")));
+    client.ok(request).await.context(&format!("Error {doing} {what} maintenance"))?;
     if let Some(reason) = failing {
         return Err(Failure::new(format!("Maintenance mode has ended after the timeout, although {reason}")));
     }

@@ -4,7 +4,7 @@
 use clap::Args;
 use serde_json::{Map, Value, json};
 
-use super::external::{self, CheckFlags};
+use super::external::{self, CheckFlags, HostFlags};
 use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
@@ -16,18 +16,11 @@ use lictor_config::{Flags, load_services};
 
 #[derive(Args)]
 pub struct Deregister {
-    /// ID of the service
+    /// ID of the service; with -external and without this, the host is removed with all its instances
     #[arg(long)]
     id: Option<String>,
-    /// remove the instance from a host without an agent; without -id, remove that host with all its instances
-    #[arg(long)]
-    external: bool,
-    /// with -external: address of the host
-    #[arg(long)]
-    address: Option<String>,
-    /// with -external: name of its node, instead of -address
-    #[arg(long)]
-    node: Option<String>,
+    #[command(flatten)]
+    host: HostFlags,
     /// configuration with the services
     #[arg(value_name = "FILE or DIRECTORY")]
     paths: Vec<String>,
@@ -68,6 +61,9 @@ pub struct Register {
     /// with -external: name of the node (default: external-ADDRESS)
     #[arg(long)]
     node: Option<String>,
+    /// with -external: its datacenter (default: that of the agent)
+    #[arg(long, value_name = "NAME", requires = "external")]
+    datacenter: Option<String>,
     #[command(flatten)]
     check: CheckFlags,
     /// configuration with the services
@@ -82,6 +78,7 @@ pub async fn register(client: Client, mut arguments: Register) -> Outcome {
         if name.is_empty() || !arguments.paths.is_empty() {
             return Err(Failure::new("-external requires -name, and reads no files."));
         }
+        let client = external::client_for(client, arguments.datacenter.take());
         return external::register(&client, node, from_flags(arguments)?, check).await;
     }
     if node.is_some() {
@@ -117,15 +114,12 @@ pub async fn register(client: Client, mut arguments: Register) -> Outcome {
 }
 
 pub async fn deregister(client: Client, arguments: Deregister) -> Outcome {
-    let Deregister { id, external, address, node, paths } = arguments;
-    if external {
+    let Deregister { id, host, paths } = arguments;
+    if host.is_external()? {
         if !paths.is_empty() {
             return Err(Failure::new("-external reads no files."));
         }
-        return external::deregister(&client, node, address, id).await;
-    }
-    if node.is_some() || address.is_some() {
-        return Err(Failure::new("-address and -node require -external."));
+        return external::deregister(client, host, id).await;
     }
     let id = id.unwrap_or_default();
     if id.is_empty() && paths.is_empty() {

@@ -14,6 +14,7 @@ use crate::{
     flags::is_set,
     kv,
     output::{print_error, print_exact, reformat},
+    service_name,
 };
 use lictor_config::{WatchParameters, WatchTarget, parse_bool};
 use lictor_io::backoff::Backoff;
@@ -74,7 +75,8 @@ pub struct Changes<'a> {
     failures: u32,
 }
 
-pub async fn watch(client: Client, arguments: Watch) -> Outcome {
+pub async fn watch(mut client: Client, mut arguments: Watch) -> Outcome {
+    arguments.tag.extend(service_name::resolve(&mut client, &mut arguments.service).await);
     let target = target(&arguments)?;
     // Report a failed connection at once. After this, errors only cause retries.
     client.agent_info().await.context("Error querying Consul agent")?;

@@ -312,6 +312,18 @@ impl Client {
         self
     }
 
+    /// Sends all requests to this datacenter, unless one is chosen already.
+    pub fn prefer_datacenter(&mut self, name: Option<String>) {
+        if self.datacenter().is_empty() {
+            self.common_parameters.extend(name.filter(is_set).map(|name| ("dc", name)));
+        }
+    }
+
+    /// Returns the chosen datacenter. Empty for that of the agent.
+    pub fn datacenter(&self) -> &str {
+        self.common_parameters.iter().find(|(key, _)| *key == "dc").map_or("", |(_, name)| name)
+    }
+
     /// Reads the token of the host again, if this client uses it. A rotation may have replaced it.
     pub fn renew_host_token(&self) {
         let found = self.has_host_token.then(Layout::find).flatten();
@@ -511,6 +523,7 @@ impl Client {
     /// Sends a request and returns the response. Other status codes than 200 are errors.
     pub async fn ok(&self, request: Request) -> Result<Response, ClientError> {
         let response = self.send(request).await?;
+        response.warning.iter().for_each(|warning| print_error(format_args!("Warning: {warning}")));
         if response.code == 200 { Ok(response) } else { Err(self.refusal(response.code, response.text())) }
     }
 

@@ -9,7 +9,7 @@ use crate::{
     inspect::history,
     output::{OutputFormat, print, print_json, table},
 };
-use lictor_api::http::{ContainerInstance, ContainerLabel, ExplainedContainer, Time};
+use lictor_api::http::{ContainerInstance, ContainerLabel, ExplainedContainer, Time, TypedTime};
 use lictor_dns::{
     Condition, ConditionStatus, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation,
     ResponseRecord,
@@ -24,8 +24,8 @@ pub struct Explain {
     #[arg(long, value_name = "SERVICE")]
     from: Option<String>,
     /// print which instances of the service were out at this time, and why: a time in UTC such as 03:12 or "2026-03-01 03:12:07", or an age such as 2h
-    #[arg(long, value_name = "TIME", value_parser = history::parse_time, conflicts_with = "from")]
-    at: Option<(Time, Time)>,
+    #[arg(long, value_name = "TIME", value_parser = history::parse_time, allow_hyphen_values = true, conflicts_with = "from")]
+    at: Option<TypedTime>,
     /// queried name, such as web.service.consul; the name of a service, a URL or an IP address is enough. Or a container of this host
     name: Option<String>,
     /// record type, such as SRV (default: A, and PTR for an address)
@@ -57,8 +57,7 @@ pub async fn explain(client: Client, Explain { output, from, at, name, record_ty
                 "-at needs the name of a service, such as web or web.service.dc2.consul",
             ));
         }
-        let service = (&*explanation.service, &*explanation.datacenter);
-        return history::print_outages(&client, service, period, output.is_json()).await;
+        return history::print_outages(&client, &explanation, period, output.is_json()).await;
     }
     if output.is_json() {
         print_json(&response.body)?;

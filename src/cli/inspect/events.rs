@@ -30,15 +30,15 @@ const WAIT: Duration = Duration::from_secs(300);
 /// Pause before the next request if the agent does not respond. It may be restarting.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-pub async fn events(client: Client, arguments: Events) -> Outcome {
+pub async fn events(mut client: Client, arguments: Events) -> Outcome {
     let mut interrupt = Interrupt::listen();
     tokio::select! {
-        outcome = print_events(&client, &arguments) => outcome,
+        outcome = print_events(&mut client, &arguments) => outcome,
         () = interrupt.interrupted() => Ok(()),
     }
 }
 
-async fn print_events(client: &Client, arguments: &Events) -> Outcome {
+async fn print_events(client: &mut Client, arguments: &Events) -> Outcome {
     let is_json = arguments.format.as_deref() == Some("json");
     if arguments.past.is_requested() {
         if arguments.follow {

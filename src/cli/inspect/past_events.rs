@@ -3,13 +3,14 @@
 use clap::Args;
 use serde_json::json;
 
-use super::history::{describe_gap, parse_time};
+use super::history::{describe_gap, parse_time, print_reading};
 use crate::{
     client::{Client, Request},
     failure::{Outcome, ResultExt},
     output::{print_error, print_exact, print_line},
+    service_name,
 };
-use lictor_api::http::{EventList, Gap, HistoryEvent, Time};
+use lictor_api::http::{EventList, Gap, HistoryEvent, Time, TypedTime};
 
 #[derive(Args)]
 pub struct PastEvents {
@@ -20,11 +21,11 @@ pub struct PastEvents {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// print those since this time: an age such as 12h or 7d, or a time in UTC such as 03:12 or "2026-03-01 03:12"
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    since: Option<(Time, Time)>,
+    #[arg(long, value_name = "TIME", value_parser = parse_time, allow_hyphen_values = true)]
+    since: Option<TypedTime>,
     /// print those until this time
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    until: Option<(Time, Time)>,
+    #[arg(long, value_name = "TIME", value_parser = parse_time, allow_hyphen_values = true)]
+    until: Option<TypedTime>,
     /// print those of this datacenter (default: that of the agent)
     #[arg(long, value_name = "NAME")]
     datacenter: Option<String>,
@@ -40,14 +41,21 @@ impl PastEvents {
         [service, node, datacenter].iter().any(|name| name.is_some()) || since.or(*until).is_some()
     }
 
-    pub async fn print(&self, client: &Client, is_json: bool) -> Outcome {
-        let (since, until) = (self.since.map(|(first, _)| first), self.until.map(|(_, last)| last));
+    pub async fn print(&self, client: &mut Client, is_json: bool) -> Outcome {
+        let mut service = self.service.clone();
+        client.prefer_datacenter(self.datacenter.clone());
+        if !service_name::resolve(client, &mut service).await.is_empty() {
+            print_error("These are the events of all instances, with any tag.");
+        }
+        let since = self.since.map(|typed| Time(print_reading("-since", typed).first));
+        let until = self
+            .until
+            .map(|typed| Time(print_reading("-until", typed.after(since.unwrap_or_default().0)).last));
         let mut pages = Vec::<EventList>::new();
         while pages.len() < PAGES_MAX && pages.last().is_none_or(|last| !last.next.is_empty()) {
             let request = Request::get("/v1/health/history")
                 .with("stale", "")
-                .with_any("dc", self.datacenter.as_ref())
-                .with_any("service", self.service.as_ref())
+                .with_any("service", service.as_ref())
                 .with_any("node", self.node.as_ref())
                 .with_any("since", since.map(|time| time.to_string()))
                 .with_any("until", until.map(|time| time.to_string()))

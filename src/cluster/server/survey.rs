@@ -20,6 +20,13 @@ pub(super) const PROXIES_KEPT: usize = 16;
 const SHARE_PERCENT_MAX: usize = 110;
 
 impl Survey {
+    /// Returns the voters whose `lictor.external_checks` has another digest.
+    pub fn other_external_checks(&self, digest: u32) -> Vec<Text> {
+        let differs = |report: Report| report.external_checks.is_some_and(|other| other != digest);
+        let others = self.0.iter().filter(|server| server.votes && server.report.is_some_and(differs));
+        others.map(|server| server.name.clone()).collect()
+    }
+
     /// Returns whether a majority of the voters has this date.
     pub fn agrees_on(&self, unix_secs: i64) -> bool {
         let voters = self.0.iter().filter(|server| server.votes);
@@ -125,7 +132,7 @@ mod tests {
         ] {
             let report = |text: &str| {
                 let proxies = if text == "n" { Some(0) } else { text.parse().ok() };
-                Some(Report { has_leader: text != "n", proxies, unix_secs: None })
+                Some(Report { has_leader: text != "n", proxies, ..Report::default() })
             };
             let own = counts.split(' ').next().unwrap().parse().unwrap();
             assert_eq!(survey(counts.split(' ').map(report)).excess(own), expected, "{counts}");

@@ -37,6 +37,7 @@ impl Server {
             unix_secs: Some(unix_secs()),
             has_leader: self.raft.leader().is_some(),
             proxies: own.filter(|member| has_grpc_port(member)).map(|_| self.proxy_streams().count()),
+            external_checks: Some(self.external_checks.digest()),
         }
     }
 
@@ -74,6 +75,8 @@ impl Server {
             }
             *lock(&self.wrong_clocks) =
                 if self.raft.is_leader() { survey.wrong_clocks() } else { Vec::new() };
+            *lock(&self.external_checks.differing) =
+                survey.other_external_checks(self.external_checks.digest());
             let has_leader = self.raft.leader().is_some();
             streams.departures().set_cut_off(is_lost && !has_leader && survey.may_have_leader());
             if has_leader {

@@ -35,6 +35,9 @@ pub fn take(trees: &mut [Vec<Member>], diagnostics: &Diagnostics) -> Option<Vec<
                         let text = format!("{KEY}.bootstrap: {} {:?}: {error}", entry.kind(), entry.name);
                         diagnostics.warn(item.location.clone(), text);
                     }
+                    for warning in entry.warnings(|_| true) {
+                        diagnostics.warn(item.location.clone(), format!("{KEY}.bootstrap: {warning}"));
+                    }
                     entries.insert((entry.kind(), fold(&entry.name).into_owned()), entry);
                 }
                 Err(errors) => faults.errors.borrow_mut().extend(errors),

@@ -129,6 +129,9 @@ impl Definitions {
             if let Some(earlier) = seen.insert(check.id.to_lowercase(), location) {
                 diagnostics.warn(location.clone(), repeated_id("check", &check.id, earlier));
             }
+            if let Some(warning) = check.timeout_warning(&check.id) {
+                diagnostics.warn(location.clone(), warning);
+            }
             if let Some(fault) = target_fault(&check.kind) {
                 diagnostics
                     .warn(location.clone(), format!("the check {:?} can never pass: {fault}", check.id));
@@ -245,6 +248,7 @@ fn read_service(
     (definition.service.proxy, definition.service.connect_native) =
         (proxy.and_then(stored_proxy), connect_native);
     definition.service.locality = (!locality.is_empty()).then(|| locality.into());
+    definition.service.meta_warnings().for_each(|warning| diagnostics.warn(location.clone(), warning));
     // The service of a sidecar checks it.
     let mut checked = if parent.is_none() { check_mesh(&definition.service) } else { Ok(()) };
     if let Some(sidecar) = sidecar.filter(|_| checked.is_ok()) {

@@ -279,7 +279,24 @@ table! {
     CheckRefused = "check_refused", Problem, is_counted: true {
         CheckRefused = "check_refused",
             "a check keeps its status, because the leader may not run it",
-            "change the check, or allow its request in lictor.external_checks";
+            "change the check, or allow it with `lictor operator external-checks` or in lictor.external_checks";
+    }
+
+    /// The servers [no longer run](../external.md#checks-that-no-agent-runs) such a check, or another leader may not.
+    CheckStopped = "check_stopped", Problem, is_counted: true {
+        CheckStopped = "check_stopped",
+            "a check of a host without an agent has run, but no longer does",
+            "register it again with its own CheckID and external-node=true, and allow its network";
+        ExternalSettingsDiffer = "external_settings_differ",
+            "lictor.external_checks of this server differs from that of the leader",
+            "give all servers the same block, or replace it by `lictor operator external-checks`";
+    }
+
+    /// The leader has [removed an instance](../external.md#removal-of-critical-instances) because such a check stayed critical.
+    InstanceRemoved = "instance_removed", Problem, is_counted: true {
+        InstanceRemoved = "instance_removed",
+            "the leader has removed an instance because of DeregisterCriticalServiceAfter",
+            "register it again, or deregister its node";
     }
 
     /// Such a check keeps failing at the leader, but not at another server.

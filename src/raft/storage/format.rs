@@ -321,10 +321,12 @@ mod tests {
         let original = Entry { log_id: LogId::default(), payload: EntryPayload::Normal(vec![command]) };
         let mut bytes = entry_bytes(&original).unwrap();
         assert_eq!((&bytes[..4], entry(0, &bytes)), (&b"\x81\xa2V5"[..], Ok(original)));
-        bytes[3] = b'9';
+        bytes.splice(1..4, *b"\xa3V99");
         bytes.truncate(bytes.len() - CHECKSUM_BYTES);
         bytes.extend(checksum(0, &bytes).to_le_bytes());
-        assert!(matches!(entry(0, &bytes), Err(FormatError::Decode(text)) if text.contains("version is V9")));
+        assert!(
+            matches!(entry(0, &bytes), Err(FormatError::Decode(text)) if text.contains("version is V99"))
+        );
     }
 
     #[test]

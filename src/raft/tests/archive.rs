@@ -126,11 +126,11 @@ fn unknown_or_oversized_archives_are_rejected() {
     assert_eq!(fault(b"no gzip, and longer"), "failed to decompress snapshot: gzip: invalid gzip header");
     let foreign = fault(&compress(&[b'x'; 1024]));
     assert_eq!(foreign, "failed to read snapshot: it is not a lictor snapshot");
-    let newer = fault(&compress(b"lictsnap\x09\0\0\0"));
+    let newer = fault(&compress(b"lictsnap\x63\0\0\0"));
     assert_eq!(
         newer,
         format!(
-            "failed to read snapshot: its format version is 9, but this lictor reads only versions up to {}",
+            "failed to read snapshot: its format version is 99, but this lictor reads only versions up to {}",
             COMMAND_VERSION
         )
     );

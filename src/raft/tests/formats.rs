@@ -17,9 +17,10 @@ use super::{
 };
 use lictor_catalog::{
     AclWrite, AgentsAuthority, AnyRecord, AuthMethod, Autopilot, BindingRule, Bootstrap, COMMAND_VERSION,
-    Coordinate, HostRole, HostWrite, Indexes, Invitation, KubernetesName, KvOp, KvVerb, KvWrite, Link,
-    NamedPort, NewHost, NodeCoordinate, Op, OwnedRight, Policy, Ports, Query, QueryWrite, Restore, RoleWrite,
-    Row, Secret, ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, TABLES, Text, TokenWrite,
+    Coordinate, ExternalPolicy, HostRole, HostWrite, Indexes, Invitation, KubernetesName, KvOp, KvVerb,
+    KvWrite, Link, NamedPort, NewHost, NodeCoordinate, Op, OwnedRight, Policy, Ports, Query, QueryWrite,
+    Restore, RoleWrite, Row, Secret, ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, TABLES,
+    Text, TokenWrite,
     acl::{Operation, Resource},
 };
 
@@ -95,6 +96,18 @@ async fn files_of_released_versions_are_readable() {
     let retired = eighth.removed_hosts().iter().filter_map(|id| eighth.token(*id)?.expires_at);
     assert_eq!(Vec::from_iter(retired), [u64::MAX; 4]);
     check_secrets(&eighth);
+
+    let (_, _, ninth) = state_of_version("v9").await;
+    check_rows_of_every_kind(&ninth, &["Acl", "DatacenterId", "Record", "ZoneSerial"]);
+    let policy = ninth.external_policy();
+    assert_eq!((policy.networks[0].to_string(), policy.removes_critical), ("10.11.0.0/16".into(), true));
+}
+
+/// Returns the commands of version 9.
+fn external_commands(turn: u16) -> Vec<Command> {
+    let networks = vec![format!("10.{turn}.0.0/16").parse().unwrap()];
+    let policy = ExternalPolicy { networks, removes_critical: true, ..ExternalPolicy::default() };
+    vec![Command::Records { deleted: vec![], records: vec![AnyRecord::ExternalPolicy(policy.into())] }]
 }
 
 fn named_ports(turn: u16) -> Ports {
@@ -246,6 +259,7 @@ async fn state_of_version(version: &str) -> (ServerId, BTreeMap<ServerId, Peer>,
                 access_commands(turn),
                 ephemeral_commands(turn),
                 secrets_commands(turn, &raft.catalog()),
+                external_commands(turn),
             ]
             .concat()
             {

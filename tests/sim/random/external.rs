@@ -26,12 +26,23 @@ const CHANGING: Target = ("changing", 9501);
 
 /// Returns the configuration of a server.
 pub fn configure() -> String {
+    if stores_networks() {
+        return String::new();
+    }
     format!(r#"lictor {{ external_checks {{ networks = ["{OPERATOR}"] }} }}"#)
+}
+
+fn stores_networks() -> bool {
+    crate::simulator::seed().is_multiple_of(2)
 }
 
 impl External {
     pub fn start(world: &mut World) -> External {
         let (steady, changing) = (Some(listen(STEADY)), Some(listen(CHANGING)));
+        if stores_networks() {
+            let body = json!({"Networks": [OPERATOR]}).to_string();
+            world.wait("the networks", |world| world.api(0).put("/v1/operator/external-checks", &body));
+        }
         register(world, 0, STEADY);
         register(world, 0, CHANGING);
         wait_for_status(world, 0, CHANGING, "passing");

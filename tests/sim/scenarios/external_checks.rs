@@ -39,7 +39,10 @@ fn failure_counts_if_a_second_server_confirms_it_or_none_can() {
         let target = listen(80);
         let flags = ["-external", "-name=pay", "-address=10.96.0.1", "-tcp=10.96.0.1:80", "-interval=2s"];
         let registered = run(world.cli(CLIENT, &["services", "register"]).args(flags));
-        assert_eq!(registered.text(), "Registered service: pay\n");
+        assert_eq!(
+            registered.text(),
+            "Registered service: pay\nIts check is passing: TCP connect 10.96.0.1:80: Success\n"
+        );
         wait_for_dns(world, "pay", true);
         drop(target);
         wait_for_dns(world, "pay", false);
@@ -61,6 +64,8 @@ fn failure_counts_if_a_second_server_confirms_it_or_none_can() {
         }
         wait_for_dns(world, "pay", false);
         links().heal();
+        wait_for_status(world, 1, "differs from that of the leader");
+        world.servers(PRIMARY).into_iter().for_each(|at| reload(world, at, CONFIG));
         wait_for_status(world, 0, "");
 
         let flags = ["-external", "-id=pay", "-address=10.96.0.1"];

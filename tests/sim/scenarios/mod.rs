@@ -9,6 +9,7 @@ mod corrections;
 mod datacenters;
 mod example;
 mod external_checks;
+mod external_database;
 mod failover;
 mod findings;
 mod full_disk;
@@ -64,6 +65,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     datacenters::SCENARIOS,
     example::SCENARIOS,
     external_checks::SCENARIOS,
+    external_database::SCENARIOS,
     failover::SCENARIOS,
     findings::SCENARIOS,
     full_disk::SCENARIOS,

@@ -90,7 +90,7 @@ fn number_as_file(held: &[&HealthChange]) -> u64 {
 
 /// Returns false for a check that comes with its instance, or goes with its instance or node. Their event covers it.
 fn is_listed(change: &HealthChange) -> bool {
-    change.check.is_empty()
+    change.check.is_empty() && change.former_share.is_none()
         || change.merged.is_some()
         || change.health[1].is_some() && (change.health[0].is_some() || change.instance.is_empty())
 }
@@ -116,6 +116,7 @@ fn event(change: HealthChange) -> HistoryEvent {
         output: change.output,
         is_approximate: change.is_approximate,
         changes: change.merged.map(|merged| merged.count),
+        index: change.index,
     }
 }
 
@@ -125,6 +126,9 @@ fn text(change: &HealthChange) -> String {
         return match (instance.is_empty(), change.health[1]) {
             (true, Some(_)) => format!("node {node} was registered"),
             (true, None) => format!("node {node} was removed"),
+            (false, Some(_)) if change.health[0].is_some() => {
+                format!("{instance} on {node} has changed its tags")
+            }
             (false, Some(Level::Passing)) => format!("{instance} was registered on {node}"),
             (false, Some(health)) => {
                 format!("{instance} was registered on {node} and is {}", health.as_str())

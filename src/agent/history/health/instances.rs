@@ -1,18 +1,20 @@
 //! Finds the instances that a service or node had during some time, and their outages. It blocks on the disk.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use super::{
     checks::{CheckKey, LINE_INTERVAL, first_time, key_of},
     files::Reader,
-    index::{Entry, Kind, Segment},
+    index::{Entry, Kind, Segment, name_hash},
+    kept,
+    presence::{self, OwnerKey, Past, Presence},
     selection::{LINES_MAX, Selection, Snapshot},
 };
-use lictor_api::http::{Gap, HistoryQuery, InstanceHistory, InstanceList, Outage, Period, Time};
-use lictor_catalog::{Access, HealthChange, Instance, Text, fold};
-
-/// Node, ID of the instance, and service. The last two are empty for a node.
-type OwnerKey = [Text; 3];
+use lictor_api::http::{HistoryQuery, InstanceHistory, InstanceList, Outage, Period, Time};
+use lictor_catalog::{HealthChange, Text};
 
 /// The outages of checks, as far as their changes have been read.
 #[derive(Default)]
@@ -26,46 +28,65 @@ const INSTANCES_MAX: usize = 200;
 /// Maximum number of outages of an instance. The older ones become one, which counts as flapping.
 const OUTAGES_MAX: usize = 100;
 
-const TOO_MANY: &str = "too many instances were registered since then to know which ones existed";
-
 pub fn list(history: &Snapshot, query: &HistoryQuery, now: Time) -> Result<InstanceList, String> {
     let selection = Selection::new(&history.index, query);
-    let mut gaps = history.gaps(query, now);
     let (start, mut outages) = read_outages(history, &selection, query)?;
-    let asked = Period { from: Some(query.since.max(start)), until: Some(query.until) };
-    let mut owners = read_periods(history, &selection, query, asked, &mut gaps)?;
+    let first = query.since.max(start);
+    let asked = Period { from: Some(first), until: Some(query.until) };
+    let Past { mut owners, shares, gap } = presence::read(history, &selection, query, first)?;
     outages.values_mut().for_each(|all| all.retain(|outage| overlap(period_of(outage), asked)));
     // The registration and the removal of a failing instance may be in gaps.
     for (key, _) in outages.iter().filter(|(key, all)| !all.is_empty() && !key[1].is_empty()) {
-        owners.entry(key.clone()).or_insert_with(|| vec![Period::default()]);
+        owners.entry(key.clone()).or_insert_with(Presence::lasting);
     }
 
-    // The checks of a node count for the instances that were on it.
-    let outages_of = |key: &OwnerKey, registered: &[Period]| {
-        let node = (!key[1].is_empty()).then(|| [key[0].clone(), Text::default(), Text::default()]);
-        let of_node = node.and_then(|node| outages.get(&node)).into_iter().flatten();
-        let applies = |outage: &&Outage| registered.iter().any(|period| overlap(*period, period_of(outage)));
-        Vec::from_iter(outages.get(key).into_iter().flatten().chain(of_node.filter(applies)))
-    };
-    let mut owners = Vec::from_iter(owners.into_iter().filter(|_| start <= query.until));
-    owners.iter_mut().for_each(|(_, registered)| registered.retain(|period| overlap(*period, asked)));
-    owners.retain(|(_, registered)| !registered.is_empty());
-    owners.sort_by_cached_key(|(key, registered)| {
-        Reverse(outages_of(key, registered).iter().map(|outage| outage.until.unwrap_or(Time(i64::MAX))).max())
+    owners.retain(|_, presence| start <= query.until && presence.has_tag(query));
+    let mut instances = Vec::from_iter(
+        owners.into_iter().filter_map(|(key, presence)| describe(key, presence, &outages, asked)),
+    );
+    instances.sort_by_cached_key(|instance| {
+        Reverse(instance.outages.iter().map(|outage| outage.until.unwrap_or(Time(i64::MAX))).max())
     });
-    let total = owners.len();
-    let describe = |(key, mut registered): (OwnerKey, Vec<Period>)| {
-        let outages = limited(outages_of(&key, &registered).into_iter().cloned().collect());
-        if registered.len() > OUTAGES_MAX {
-            let first = registered[0].from;
-            registered.drain(..registered.len() - OUTAGES_MAX);
-            registered[0].from = first;
-        }
-        let [node, instance, service] = key;
-        InstanceHistory { node, service, instance, registered, outages }
-    };
-    let instances = owners.into_iter().take(INSTANCES_MAX).map(describe).collect();
-    Ok(InstanceList { since: start, gaps, total, instances })
+    kept::mark(&mut instances, INSTANCES_MAX, &shares, first);
+    let total = instances.len();
+    instances.truncate(INSTANCES_MAX);
+    for InstanceHistory { kept, .. } in &mut instances {
+        kept.retain(|period| overlap(*period, asked));
+        kept.drain(..kept.len().saturating_sub(OUTAGES_MAX));
+    }
+    Ok(InstanceList {
+        since: start,
+        gaps: history.gaps(query, now).into_iter().chain(gap).collect(),
+        total,
+        instances,
+    })
+}
+
+/// Returns an instance or a node, if it has existed in the asked time.
+fn describe(
+    key: OwnerKey,
+    presence: Presence,
+    all: &BTreeMap<OwnerKey, Vec<Outage>>,
+    asked: Period,
+) -> Option<InstanceHistory> {
+    let Presence { mut registered, absences: mut outages, .. } = presence;
+    registered.retain(|period| overlap(*period, asked));
+    outages.retain(|outage| overlap(period_of(outage), asked));
+    if registered.is_empty() && outages.is_empty() {
+        return None;
+    }
+    // The checks of a node count for the instances that were on it.
+    let node = (!key[1].is_empty()).then(|| [key[0].clone(), Text::default(), Text::default()]);
+    let of_node = node.and_then(|node| all.get(&node)).into_iter().flatten();
+    let applies = |outage: &&Outage| registered.iter().any(|period| overlap(*period, period_of(outage)));
+    outages.extend(all.get(&key).into_iter().flatten().chain(of_node.filter(applies)).cloned());
+    if registered.len() > OUTAGES_MAX {
+        let first = registered[0].from;
+        registered.drain(..registered.len() - OUTAGES_MAX);
+        registered[0].from = first;
+    }
+    let [node, instance, service] = key;
+    Some(InstanceHistory { node, service, instance, registered, outages: limited(outages), kept: Vec::new() })
 }
 
 /// Returns the time from which the outages are complete, and those of each instance and node.
@@ -108,6 +129,7 @@ fn read_outages(
         changes.iter().for_each(|change| outages.add(change));
     }
     history.checks.held().filter(|held| is_wanted(held)).for_each(|held| outages.add(held));
+    outages.read_ends(history, query.until)?;
     let mut by_owner = BTreeMap::<OwnerKey, Vec<Outage>>::new();
     for ([node, instance, service, _], outage) in outages.ended.into_iter().chain(outages.lasting) {
         by_owner.entry([node, instance, service]).or_default().push(outage);
@@ -115,63 +137,39 @@ fn read_outages(
     Ok((start, by_owner))
 }
 
-/// Returns when each instance was registered, from the catalog and from all later registrations and removals. A query
-/// for a node also gets the node itself.
-fn read_periods(
-    history: &Snapshot,
-    selection: &Selection,
-    query: &HistoryQuery,
-    asked: Period,
-    gaps: &mut Vec<Gap>,
-) -> Result<BTreeMap<OwnerKey, Vec<Period>>, String> {
-    let (mut owners, mut lines) = (BTreeMap::<OwnerKey, Vec<Period>>::new(), 0);
-    let is_needed = |entry: &Entry| {
-        entry.kind == Kind::Presence && Some(Time(entry.time)) >= asked.from && selection.may_have(entry)
-    };
-    'files: for segment in &history.index.segments {
-        let mut reader = Reader::new(segment);
-        for (at, entry) in segment.entries.iter().enumerate().filter(|(_, entry)| is_needed(entry)) {
-            lines += 1;
-            if lines > LINES_MAX {
-                let until = query.until.min(Time(history.time.max(entry.time)));
-                gaps.push(Gap { from: asked.from.unwrap_or_default(), until, reason: TOO_MANY.into() });
-                break 'files;
-            }
-            let change = reader.change(at)?;
-            if !selection.has(&change, query) || change.instance.is_empty() && !query.services.is_empty() {
-                continue;
-            }
-            let time = Some(Time(change.time));
-            let periods = owners.entry([change.node, change.instance, change.service]).or_default();
-            match (change.health[1].is_some(), periods.last_mut()) {
-                (true, Some(Period { until: None, .. })) => {}
-                (true, _) => periods.push(Period { from: time, until: None }),
-                (false, Some(last)) => last.until = time,
-                (false, None) => periods.push(Period { from: None, until: time }),
-            }
-        }
-    }
-    let key = |instance: &Instance| {
-        [&instance.node.name, &instance.service.id, &instance.service.name].map(Text::clone)
-    };
-    let (view, mut current) = (&query.view, Vec::new());
-    match (query.services.first(), query.node.as_ref().and_then(|node| view.unfiltered().node(&fold(node)))) {
-        (Some(service), _) => {
-            current.extend(view.instances(Access::Direct, &fold(service)).map(|instance| key(instance)))
-        }
-        (None, Some(entry)) => {
-            current.push([entry.node().name.clone(), Text::default(), Text::default()]);
-            current.extend(entry.instances().map(|instance| key(instance)));
-        }
-        (None, None) => {}
-    }
-    for key in current.into_iter().filter(|[node, _, service]| query.selects(node, service)) {
-        owners.entry(key).or_insert_with(|| vec![Period::default()]);
-    }
-    Ok(owners)
-}
-
 impl Outages {
+    /// Ends the lasting outages whose checks have changed after the time of a query.
+    fn read_ends(&mut self, history: &Snapshot, after: Time) -> Result<(), String> {
+        let owners = BTreeSet::from_iter(
+            self.lasting.keys().map(|[node, _, service, _]| (name_hash(node), name_hash(service))),
+        );
+        let is_needed = |entry: &Entry| {
+            entry.kind == Kind::Check && entry.time > after.0 && owners.contains(&(entry.node, entry.service))
+        };
+        let mut lines = 0;
+        for segment in &history.index.segments {
+            let mut reader = Reader::new(segment);
+            for (at, _) in segment.entries.iter().enumerate().filter(|(_, entry)| is_needed(entry)) {
+                lines += 1;
+                if self.lasting.is_empty() || lines > LINES_MAX {
+                    return Ok(());
+                }
+                self.end_by(&reader.change(at)?, after);
+            }
+        }
+        history.checks.held().for_each(|held| self.end_by(held, after));
+        Ok(())
+    }
+
+    fn end_by(&mut self, change: &HealthChange, after: Time) {
+        let end = Time(first_time(change));
+        if end > after
+            && let Some((key, outage)) = self.lasting.remove_entry(&key_of(change))
+        {
+            self.ended.push((key, Outage { until: Some(end), ..outage }));
+        }
+    }
+
     /// Continues with the checks that fail at the start of a file. They differ from the lasting ones only after a gap.
     fn begin_file(&mut self, time: i64, state: &[HealthChange]) {
         let mut former = std::mem::take(&mut self.lasting);
@@ -201,6 +199,7 @@ impl Outages {
             output: change.output.clone(),
             is_approximate: change.is_approximate,
             changes: 0,
+            index: change.index,
         };
         if let Some(merged) = change.merged {
             let (until, status, changes) = (Some(outage.from), merged.worst, merged.count);

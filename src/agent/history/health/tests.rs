@@ -94,6 +94,7 @@ impl Server {
             view,
             services: vec![service.into()],
             node: None,
+            tag: None,
             since: Time(since),
             until: Time(until),
         }
@@ -270,7 +271,7 @@ fn failed_host_counts_for_the_instances_that_it_had_then() {
         let outages = list.instances.iter().flat_map(|instance| &instance.outages);
         format!("{} {:?}", list.total, Vec::from_iter(outages.map(|outage| outage.cause)))
     };
-    assert_eq!([5, 15, 25, 35].map(causes), ["1 []", "1 [Host]", "0 []", "1 []"]);
+    assert_eq!([5, 15, 25, 35].map(causes), ["1 []", "1 [Host]", "1 [Removal]", "1 []"]);
 }
 
 #[test]

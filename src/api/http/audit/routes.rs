@@ -118,6 +118,7 @@ const RULES: &[(&str, Recorded, &[Field])] = &[
     ("/v1/operator/autopilot/configuration", Writes, &[]),
     ("/v1/operator/confirm-failed", Writes, &[]),
     ("/v1/operator/confirm-failed/", Writes, &[Path("node")]),
+    ("/v1/operator/external-checks", Writes, &[]),
     ("/v1/operator/keyring", Writes, &[]),
     ("/v1/operator/raft/peer", Writes, &[Parameter("id"), Parameter("address")]),
     ("/v1/operator/raft/transfer-leader", Writes, &[Parameter("id")]),

@@ -288,14 +288,31 @@ pub fn check_of_txn(json: &mut Json, check: &Check) {
     check_as(json, check, (check.created, check.modified), Empty::Null);
 }
 
-fn check_as(json: &mut Json, check: &Check, (created, modified): (u64, u64), empty: Empty) {
+/// Writes a `HealthCheck` with the credentials in its definition, which all other forms hide.
+pub fn check_for_writer(json: &mut Json, check: &Check) {
+    let definition = check.definition.as_deref().unwrap_or("{}");
+    check_with(json, check, definition, (check.created, check.modified), Empty::List);
+}
+
+fn check_as(json: &mut Json, check: &Check, indexes: (u64, u64), empty: Empty) {
+    let definition = check.definition.as_deref().map_or("{}".into(), lictor_check::without_credentials);
+    check_with(json, check, &definition, indexes, empty);
+}
+
+fn check_with(
+    json: &mut Json,
+    check: &Check,
+    definition: &str,
+    (created, modified): (u64, u64),
+    empty: Empty,
+) {
     json.object(|json| {
         check_head(json, check, empty);
         json.key("Type").text(&check.kind);
         json.key("Interval").text(&check.interval);
         json.key("Timeout").text(&check.timeout);
         json.key("ExposedPort").number(check.exposed_port);
-        json.key("Definition").raw(check.definition.as_deref().unwrap_or("{}"));
+        json.key("Definition").raw(definition);
         indexes(json, created, modified);
     });
 }

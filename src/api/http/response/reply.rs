@@ -146,6 +146,30 @@ impl Reply {
         self
     }
 
+    /// Adds a text that commands print. Only its start is kept, because clients limit the size of headers.
+    pub fn with_warning(mut self, text: &str) -> Reply {
+        const HEADER: &str = "x-lictor-warning";
+        const CHARS_MAX: usize = 1000;
+        if text.is_empty() {
+            return self;
+        }
+        let former = self.headers.extract_if(.., |(name, _)| *name == HEADER);
+        let mut all =
+            String::from_iter(former.map(|(_, value)| format!("{}; ", value.to_str().unwrap_or_default())));
+        all += &text.replace(|char| !(' '..='~').contains(&char), "?");
+        all.truncate(CHARS_MAX);
+        self.with(HEADER, all)
+    }
+
+    /// Does the same for input that has no effect, and logs it, because most clients ignore the header.
+    pub fn with_mistakes(self, mistakes: Vec<String>) -> Reply {
+        const MISTAKES_MAX: usize = 3;
+        mistakes.iter().take(MISTAKES_MAX).fold(self, |reply, mistake| {
+            tracing::warn!(mistake, "a request was accepted, but is probably wrong");
+            reply.with_warning(mistake)
+        })
+    }
+
     pub fn with_header(mut self, header: (HeaderName, HeaderValue)) -> Reply {
         if self.headers.is_empty() {
             self.headers.reserve(USUAL_HEADERS);

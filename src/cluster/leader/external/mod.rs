@@ -4,9 +4,10 @@
 //! - `schedule`, `watched`: when a probe starts, and what its result changes
 //! - `prober`, `task`: the probes of this server, and the loop of the leader
 //! - `repetition`: a repeated registration keeps the status
-//! - `report`: what operators see
+//! - `report`, `removals`: what operators see
 
 mod prober;
+mod removals;
 mod repetition;
 pub(crate) mod report;
 mod schedule;

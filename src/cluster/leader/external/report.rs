@@ -6,16 +6,27 @@ use std::sync::Arc;
 
 use super::{
     schedule::{DELAY_MAX, Faults},
-    selection::{ESM_LOCK, NotRun, refusal, why_not_run},
+    selection::{
+        ESM_LOCK, NotRun, has_only_pings, has_run, is_left_to_esm, is_selected, is_unchecked, refusal,
+        why_not_run,
+    },
+    stored,
     task::ExternalChecks,
 };
-use crate::agent_node::is_of_agent;
-use lictor_catalog::{Catalog, Check, Instance, Text, fold};
-use lictor_io::problems::Code;
+use crate::{agent_node::is_of_agent, clock::now};
+use lictor_catalog::{Catalog, Check, Instance, NodeEntry, Register, Text, fold};
+use lictor_io::{mutex::lock, problems::Code};
 use lictor_rpc::Problem;
 
 /// Start of each text about a check that nobody runs.
 pub const NEVER_CHECKED: &str = "never checked: ";
+const STOPPED: &str = "no longer checked: ";
+const REMOVAL: &str = "may be removed: ";
+
+/// Returns whether a note is from [`ExternalChecks::explain`].
+pub fn is_external_note(note: &str) -> bool {
+    [NEVER_CHECKED, STOPPED, REMOVAL].iter().any(|start| note.starts_with(start))
+}
 
 /// Maximum number of checks that nobody runs which a list names. One further entry counts the others.
 const NAMED_MAX: usize = 10;
@@ -23,13 +34,17 @@ const NAMED_MAX: usize = 10;
 impl ExternalChecks {
     /// Returns the problems of this leader with the checks that it should run.
     pub(crate) fn problems(&self, catalog: &Catalog, leader: &Text) -> Vec<Problem> {
+        let mut problems = self.losses(catalog);
+        problems.extend(
+            lock(&self.differing).iter().map(|server| Problem::new(Code::ExternalSettingsDiffer, server)),
+        );
         if !self.is_on() {
-            return Vec::new();
+            return problems;
         }
         let may_be_refused = |check: &Check| refusal(check).is_some();
         let refused =
             not_run(catalog, true, may_be_refused).filter(|(_, why)| matches!(why, NotRun::Refused(_)));
-        let mut problems = list(Code::CheckRefused, refused);
+        problems.extend(list(Code::CheckRefused, refused));
 
         let Faults { late, disputed } = self.faults();
         problems.extend(disputed.map(|(first, count)| {
@@ -48,12 +63,71 @@ impl ExternalChecks {
         problems
     }
 
+    /// Returns the checks that have stopped, and the instances that were removed.
+    fn losses(&self, catalog: &Catalog) -> Vec<Problem> {
+        let is_on = self.is_on();
+        let mut problems = Vec::new();
+        let mut add = |code, node: &Text, service: &Text, full_text| {
+            problems.push(Problem { full_text, service: service.clone(), ..Problem::new(code, node) });
+        };
+        let nodes = || catalog.nodes().filter(|entry| !is_of_agent(entry));
+        let idle = nodes().filter(|entry| !is_on || !is_selected(entry));
+        let checks = idle.flat_map(|entry| {
+            entry.all_checks().filter(|check| has_run(check)).map(move |check| (entry, check))
+        });
+        let reasons =
+            checks.filter_map(|(entry, check)| Some((check, why_not_run(check, entry, catalog, is_on)?)));
+        for (check, why) in reasons.filter(|(check, why)| has_stopped(check, *why)).take(NAMED_MAX) {
+            add(Code::CheckStopped, &check.node, &check.service_name, sentence(check, why));
+        }
+        for (instance, text) in nodes().flat_map(|entry| displaced(entry)).take(NAMED_MAX) {
+            add(Code::CheckStopped, &instance.node.name, &instance.service.name, text);
+        }
+        for check in lock(&self.removals).missing(catalog, now()) {
+            let text =
+                format!("{}: {}", describe(check), Problem::new(Code::InstanceRemoved, &check.node).text);
+            add(Code::InstanceRemoved, &check.node, &check.service_name, text);
+        }
+        problems
+    }
+
+    /// Returns what the sender of a registration should know about its checks, once the catalog has them.
+    pub fn warnings(&self, catalog: &Catalog, register: &Register) -> Vec<String> {
+        let Some(entry) = catalog.node(&fold(&register.node.name)) else { return Vec::new() };
+        let checks = register.checks.iter().take(NAMED_MAX);
+        let stored = checks.filter_map(|check| entry.all_checks().find(|stored| stored.id == check.id));
+        stored.filter_map(|check| self.note_on(check, catalog)).collect()
+    }
+
+    /// Returns a warning for each check of a registration whose timeout is far too short.
+    pub fn mistakes(register: &Register) -> impl Iterator<Item = String> {
+        register
+            .checks
+            .iter()
+            .filter_map(|check| stored::parse(check.definition.as_ref()?)?.timeout_warning(&check.id))
+    }
+
+    fn note_on(&self, check: &Check, catalog: &Catalog) -> Option<String> {
+        let entry = catalog.node(&fold(&check.node))?;
+        if let Some(why) = why_not_run(check, entry, catalog, self.is_on()) {
+            return (why != NotRun::LeftToEsm).then(|| sentence(check, why));
+        }
+        let secs = stored::parse(check.definition.as_ref()?)?.deregister_critical_service_after?.as_secs();
+        (is_selected(entry) && !check.service_id.is_empty() && self.may_remove(check)).then(|| {
+            format!("{REMOVAL}if {} is critical for {secs} s, DeregisterCriticalServiceAfter deletes that instance", describe(check))
+        })
+    }
+
     /// Returns the notes about the checks that the servers were not asked to run.
     pub fn notes(&self, catalog: &Catalog) -> Vec<Problem> {
-        let all =
-            not_run(catalog, self.is_on(), |_| true).filter(|(_, why)| !matches!(why, NotRun::Refused(_)));
+        let all = not_run(catalog, self.is_on(), |_| true)
+            .filter(|(check, why)| !matches!(why, NotRun::Refused(_)) && !has_stopped(check, *why));
         let (of_esm, others): (Vec<_>, Vec<_>) = all.partition(|(_, why)| *why == NotRun::LeftToEsm);
         let mut notes = list(Code::CheckNotRun, others.into_iter());
+        let pinged = catalog.nodes().filter(|entry| has_only_pings(entry) && !is_left_to_esm(catalog));
+        notes.extend(pinged.take(NAMED_MAX).map(|entry| {
+            Problem::with_text(Code::CheckNotRun, &entry.node().name, ping_sentence("this node"))
+        }));
         if !of_esm.is_empty() {
             let text = format!(
                 "the servers leave the checks of hosts without an agent to consul-esm, because it holds the lock {ESM_LOCK} ({} in all)",
@@ -70,13 +144,25 @@ impl ExternalChecks {
         catalog: &Catalog,
         instances: impl Iterator<Item = &'a Arc<Instance>>,
     ) -> Vec<String> {
-        let is_on = self.is_on();
-        let sentence = |check: &Arc<Check>| {
-            let why = why_not_run(check, catalog.node(&fold(&check.node))?, catalog, is_on)?;
-            (why != NotRun::LeftToEsm).then(|| sentence(check, why))
-        };
-        let checks = instances.flat_map(|instance| instance.all_checks());
-        let mut sentences: Vec<String> = checks.filter_map(sentence).take(NAMED_MAX).collect();
+        let mut sentences = Vec::new();
+        for instance in instances {
+            sentences.extend(
+                instance.all_checks().filter_map(|check| self.note_on(check, catalog)).take(NAMED_MAX),
+            );
+            if let Some(entry) = catalog.node(&fold(&instance.node.name)).filter(|entry| !is_of_agent(entry))
+            {
+                sentences.extend(
+                    displaced(entry)
+                        .find(|(other, _)| other.service.id == instance.service.id)
+                        .map(|(_, text)| text),
+                );
+                sentences.extend(
+                    (has_only_pings(entry) && !is_left_to_esm(catalog))
+                        .then(|| ping_sentence(&instance.node.name)),
+                );
+            }
+        }
+        sentences.truncate(NAMED_MAX);
         // Instances on one node share its checks.
         sentences.sort();
         sentences.dedup();
@@ -117,8 +203,33 @@ fn list<'a>(code: Code, mut checks: impl Iterator<Item = (&'a Check, NotRun<'a>)
     entries
 }
 
+fn has_stopped(check: &Check, why: NotRun) -> bool {
+    has_run(check) && matches!(why, NotRun::Off | NotRun::NodeNotMarked)
+}
+
+/// Returns the instances of a node that have lost their only check to another one, each with a sentence.
+fn displaced(entry: &NodeEntry) -> impl Iterator<Item = (&Arc<Instance>, String)> {
+    let owners = entry
+        .all_checks()
+        .flat_map(|check| stored::former_owners(check.definition.as_deref().unwrap_or_default()));
+    owners.filter(|owner| is_unchecked(entry, owner)).filter_map(|owner| {
+        let text = format!(
+            "{STOPPED}{owner} on {} has lost its check to another instance with the same CheckID; register it again with its own",
+            entry.node().name
+        );
+        Some((entry.instance(&fold(&owner))?, text.replace(char::is_control, " ")))
+    })
+}
+
+fn ping_sentence(node: &str) -> String {
+    format!(
+        "{NEVER_CHECKED}{node} has external-probe, but the servers send no pings; give it a check with TCP or HTTP"
+    )
+}
+
 fn sentence(check: &Check, why: NotRun) -> String {
-    let text = format!("{NEVER_CHECKED}{} stays {}, because {why}", describe(check), check.status);
+    let start = if has_stopped(check, why) { STOPPED } else { NEVER_CHECKED };
+    let text = format!("{start}{} stays {}, because {why}", describe(check), check.status);
     text.replace(char::is_control, " ")
 }
 

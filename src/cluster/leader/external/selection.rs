@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::stored::{self, Request};
 use crate::agent_node::is_of_agent;
-use lictor_catalog::{Catalog, Check, Node, NodeEntry};
+use lictor_catalog::{Catalog, Check, Node, NodeEntry, fold};
 
 /// Key of the metadata that has the value `true` on the nodes whose checks are run, as for consul-esm.
 pub const EXTERNAL_META: &str = "external-node";
@@ -41,6 +41,26 @@ pub fn is_left_to_esm(catalog: &Catalog) -> bool {
     catalog.entry(ESM_LOCK.as_bytes()).is_some_and(|entry| entry.session.is_some())
 }
 
+/// Returns whether a leader has written a result of this check. Like an agent, it then also writes the interval.
+pub fn has_run(check: &Check) -> bool {
+    check.definition.is_some() && !check.interval.is_empty()
+}
+
+/// Returns whether an instance exists, and has no check that the servers could run.
+pub fn is_unchecked(entry: &NodeEntry, instance: &str) -> bool {
+    entry
+        .instance(&fold(instance))
+        .is_some_and(|found| found.checks.iter().all(|check| check.definition.is_none()))
+}
+
+/// Returns whether a node only asks for the pings of consul-esm.
+pub fn has_only_pings(entry: &NodeEntry) -> bool {
+    let value = entry.node().meta.as_ref().and_then(|meta| meta.get("external-probe"));
+    value.is_some_and(|value| &**value == "true")
+        && !is_of_agent(entry)
+        && entry.all_checks().all(|check| check.definition.is_none())
+}
+
 /// Returns why the leader has refused the last probe of a check, if it has.
 pub fn refusal(check: &Check) -> Option<&str> {
     check.output.strip_prefix(REFUSED)
@@ -74,7 +94,7 @@ impl fmt::Display for NotRun<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
         formatter.write_str(match self {
             NotRun::Off => {
-                "its host has no agent, and lictor.external_checks.networks is not set on the servers"
+                "its host has no agent, and lictor.external_checks.networks is not set on the servers; see `lictor operator external-checks -allow`"
             }
             NotRun::LeftToEsm => "consul-esm holds its lock",
             NotRun::NodeNotMarked => {

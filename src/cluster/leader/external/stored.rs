@@ -20,6 +20,8 @@ pub enum Request {
 
 const PROBE_KEYS: [&str; 5] = ["HTTP", "TCP", "UDP", "GRPC", "H2PING"];
 const AGENT_KEYS: [&str; 5] = ["ScriptArgs", "TTL", "AliasNode", "AliasService", "OSService"];
+/// A key that only the leader writes.
+const FORMER_OWNERS: &str = "TakenFrom";
 /// The interval of a definition without one, as in consul-esm.
 const INTERVAL_DEFAULT: &str = "30s";
 /// Maximum timeout of a check that servers run. A longer one is lowered to this.
@@ -36,6 +38,18 @@ pub fn request(text: &str) -> Request {
     }
 }
 
+/// Returns the instances that have lost this check, because a registration has used its ID again.
+pub fn former_owners(text: &str) -> Vec<String> {
+    let json: Option<Value> = text.contains(FORMER_OWNERS).then(|| serde_json::from_str(text).ok()).flatten();
+    json.and_then(|json| serde_json::from_value(json[FORMER_OWNERS].clone()).ok()).unwrap_or_default()
+}
+
+pub fn with_former_owners(text: &str, owners: Vec<String>) -> String {
+    let mut json: serde_json::Map<String, Value> = serde_json::from_str(text).unwrap_or_default();
+    json.insert(FORMER_OWNERS.into(), owners.into());
+    Value::Object(json).to_string()
+}
+
 /// Returns the probe of a definition, if it has one. The keys for programs are never read.
 pub fn parse(text: &str) -> Option<Definition> {
     let json: Value = serde_json::from_str(text).ok()?;
@@ -48,6 +62,7 @@ pub fn parse(text: &str) -> Option<Definition> {
         let values = values.as_array().into_iter().flatten().filter_map(Value::as_str);
         (name.clone(), values.map(String::from).collect::<Vec<_>>())
     };
+    let count = |key: &str| json[key].as_i64().filter(|count| *count > 0);
     let spec = CheckSpec {
         id: Some("external".into()),
         http: text("HTTP"),
@@ -67,7 +82,10 @@ pub fn parse(text: &str) -> Option<Definition> {
         interval: duration("Interval").or_else(|| parse_duration(INTERVAL_DEFAULT).ok()),
         timeout: duration("Timeout"),
         deregister_critical_service_after: duration("DeregisterCriticalServiceAfter"),
-        output_max_size: json["OutputMaxSize"].as_i64().filter(|size| *size > 0),
+        output_max_size: count("OutputMaxSize"),
+        success_before_passing: count("SuccessBeforePassing"),
+        failures_before_warning: count("FailuresBeforeWarning").min(count("FailuresBeforeCritical")),
+        failures_before_critical: count("FailuresBeforeCritical"),
         ..CheckSpec::default()
     };
     let definition = spec.build().ok()?;

@@ -1,6 +1,7 @@
 //! Runs the probes that the [`Schedule`] starts, lets other servers repeat those that fail, and writes the results.
 
 use std::{
+    collections::BTreeSet,
     net::SocketAddr,
     sync::{Arc, Mutex},
     time::Duration,
@@ -15,14 +16,15 @@ use tokio::{
 
 use super::{
     prober::{ExternalHost, Prober, Surroundings},
+    removals::{Removals, cause_of_removal},
     repetition::{has_definitions, keep_results},
     schedule::{Faults, Probe, Schedule},
     selection::{ESM_LOCK, is_left_to_esm},
     watched::{Finding, Second},
 };
 use crate::{clock::now, leader::term::Term};
-use lictor_catalog::{Command, Subscribe, Text, Topic, Watcher, wait_until};
-use lictor_check::{ExternalSettings, ProbeResult};
+use lictor_catalog::{Check, Command, Subscribe, Table, Text, Topic, Watcher, fold, wait_until};
+use lictor_check::{ExternalSettings, ProbeResult, is_sensitive};
 use lictor_gossip::Members;
 use lictor_io::{mutex::lock, task::SpawnBoxed};
 use lictor_raft::{ProposeError, Raft};
@@ -38,6 +40,11 @@ pub struct ExternalChecks {
     /// Registrations share it, and results are written alone. Otherwise a registration could restore the status before a result.
     turn: RwLock<()>,
     faults: Mutex<Faults>,
+    /// The block in the file of this server.
+    configured: Mutex<ExternalSettings>,
+    /// The voters whose block differs from it.
+    pub(crate) differing: Mutex<Vec<Text>>,
+    pub(super) removals: Mutex<Removals>,
 }
 
 /// Pause between two rounds, in which results are written and probes start.
@@ -67,6 +74,9 @@ impl ExternalChecks {
             second_probes: Semaphore::new(SECOND_PROBES_MAX),
             turn: RwLock::default(),
             faults: Mutex::default(),
+            configured: Mutex::default(),
+            differing: Mutex::default(),
+            removals: Mutex::default(),
         }
     }
 
@@ -77,16 +87,52 @@ impl ExternalChecks {
 
     /// Replaces the settings. If they differ, the leader runs all checks again.
     pub fn configure(&self, settings: ExternalSettings) {
+        *lock(&self.configured) = settings;
+        self.follow_policy();
+    }
+
+    /// Returns whether the file of this server wins over the stored policy.
+    pub fn has_own_networks(&self) -> bool {
+        !lock(&self.configured).networks.is_empty()
+    }
+
+    /// Returns a number that is the same on servers whose files allow the same.
+    pub(crate) fn digest(&self) -> u32 {
+        let ExternalSettings { networks, further_methods, shows_bodies, allows_agent_ports } =
+            lock(&self.configured).clone();
+        let words = BTreeSet::from_iter(networks.iter().map(ToString::to_string).chain(further_methods));
+        crc32fast::hash(
+            format!("{} {shows_bodies} {allows_agent_ports}", Vec::from_iter(words).join(" ")).as_bytes(),
+        )
+    }
+
+    /// Gives the prober the settings of the file, with the stored networks if that has none.
+    fn follow_policy(&self) {
+        let configured = lock(&self.configured);
+        let mut settings = configured.clone();
+        if settings.networks.is_empty() {
+            let policy = self.raft.catalog().external_policy();
+            settings.networks.extend(policy.networks.iter().filter(|network| !is_sensitive(**network)));
+        }
         self.prober.configure(settings);
+    }
+
+    /// Returns whether `DeregisterCriticalServiceAfter` applies to a check.
+    pub(super) fn may_remove(&self, check: &Check) -> bool {
+        let catalog = self.raft.catalog();
+        let policy = catalog.dns_policy(fold(&check.service_name).as_bytes());
+        (self.has_own_networks() || catalog.external_policy().removes_critical)
+            && policy.is_none_or(|policy| !policy.allows_failing)
     }
 
     /// Repeats a probe that has failed at the leader, if the settings of this server allow it.
     pub async fn repeat(&self, request: &ProbeRequest) -> ProbeResponse {
+        self.follow_policy();
         self.prober.repeat(request).await
     }
 
     pub(super) fn is_on(&self) -> bool {
-        self.prober.is_on()
+        self.has_own_networks() || !self.raft.catalog().external_policy().networks.is_empty()
     }
 
     pub(super) fn faults(&self) -> Faults {
@@ -123,12 +169,15 @@ impl ExternalChecks {
     /// Runs the checks during one leadership. Never returns.
     pub(crate) async fn run(self: Arc<Self>, term: Term) {
         let mut settings = self.prober.subscribe();
+        let mut policy = Watcher::new(&term, vec![Table::ExternalPolicy.topic(), Topic::Everything]);
         loop {
             *lock(&self.faults) = Faults::default();
+            self.follow_policy();
             let is_on = !settings.borrow_and_update().networks.is_empty();
             tokio::select! {
                 biased;
                 _ = settings.changed() => {}
+                _ = policy.changed() => {}
                 () = self.run_checks(&term), if is_on => {}
             }
         }
@@ -170,13 +219,25 @@ impl ExternalChecks {
             if !commands.is_empty() {
                 let _turn = self.turn.write().await;
                 // The term reports writes that keep failing, and the next result of a check repeats its write.
-                join_all(commands.into_iter().map(|command| term.propose(command))).await;
+                join_all(commands.into_iter().map(|command| self.write(term, command))).await;
             }
             if schedule.is_empty() {
                 probes = JoinSet::new();
                 changed.await;
             }
             sleep(TICK).await;
+        }
+    }
+
+    async fn write(&self, term: &Term, command: Command) {
+        let cause = cause_of_removal(&command);
+        if let (Ok(Ok(_)), Some(check)) = (term.propose(command).await, cause) {
+            tracing::warn!(
+                node = &*check.node,
+                instance = &*check.service_id,
+                "removed an instance because of DeregisterCriticalServiceAfter"
+            );
+            lock(&self.removals).add(check, now());
         }
     }
 
@@ -191,7 +252,7 @@ impl ExternalChecks {
                 let own = this.prober.run(&probe.definition, &surroundings).await;
                 let second =
                     if probe.needs_second(&own) { this.ask_others(&probe).await } else { Second::NotAsked };
-                (probe.number, Finding { own, second })
+                (probe.number, Finding { own, second, may_remove: this.may_remove(&probe.check) })
             });
         }
     }

@@ -40,7 +40,7 @@ impl Leader {
         let is_asked = probe.needs_second(&own);
         let second = other.map_or(Second::Unavailable, |status| Second::Found(result(status)));
         let second = if is_asked { second } else { Second::NotAsked };
-        let command = self.schedule.record(probe.number, Finding { own, second }, self.now);
+        let command = self.schedule.record(probe.number, Finding { own, second, may_remove: true }, self.now);
         (is_asked, command.map(|command| self.apply(command)).is_some())
     }
 
@@ -95,12 +95,22 @@ fn target_that_only_another_server_reaches_returns_within_a_minute() {
 }
 
 #[test]
+fn status_changes_only_after_the_number_of_failures_in_the_definition() {
+    let mut leader = Leader::new(&TCP.replace('}', r#","FailuresBeforeCritical":3}"#), Status::Critical);
+    leader.probe(probed(Status::Passing), None);
+    for expected in [Status::Passing, Status::Passing, Status::Critical] {
+        leader.probe(probed(Status::Critical), None);
+        assert_eq!(leader.status(), Some(expected));
+    }
+}
+
+#[test]
 fn result_for_a_former_definition_is_dropped() {
     let mut leader = Leader::new(TCP, Status::Passing);
     let later = leader.now + Duration::from_secs(1);
     let probe = leader.schedule.next_probe(later).unwrap();
     leader.apply(registration(&TCP.replace("80", "81"), Status::Passing));
-    let finding = Finding { own: probed(Status::Critical), second: Second::Unavailable };
+    let finding = Finding { own: probed(Status::Critical), second: Second::Unavailable, may_remove: true };
     assert_eq!(leader.schedule.record(probe.number, finding, later), None);
     assert!(leader.schedule.next_probe(later).is_some(), "the new definition runs at once");
 }
@@ -135,9 +145,12 @@ fn instance_is_removed_after_it_was_critical_without_a_pause() {
 #[test]
 fn only_a_registration_with_the_same_probe_keeps_the_status() {
     let (script, other_port) = (r#"{"ScriptArgs":["true"]}"#, TCP.replace("80", "81"));
-    for (former, definition, is_kept) in
-        [(TCP, TCP, true), (TCP, &*other_port, false), (script, script, false)]
-    {
+    for (former, definition, is_kept) in [
+        (TCP, TCP, true),
+        (TCP, &*TCP.replace("10s", "20s"), true),
+        (TCP, &*other_port, false),
+        (script, script, false),
+    ] {
         let mut leader = Leader::new(former, Status::Critical);
         let mut command = registration(definition, Status::Passing);
         keep_results(&mut command, &leader.catalog);

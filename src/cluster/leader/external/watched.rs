@@ -11,9 +11,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::selection::{REFUSED, refusal};
+use super::selection::{REFUSED, has_run, refusal};
 use lictor_catalog::{Check, Command, Op, RowVerb, Service, Status};
-use lictor_check::{Definition, GuardedResult, ProbeResult, cut_output};
+use lictor_check::{Definition, GuardedResult, ProbeResult, Verdict, cut_output};
 
 /// A check that the leader runs.
 pub struct Watched {
@@ -27,6 +27,7 @@ pub struct Watched {
     /// When the output was last written.
     written: Option<Instant>,
     critical_since: Option<Instant>,
+    verdict: Verdict,
 }
 
 /// The results of one run of a check.
@@ -34,6 +35,8 @@ pub struct Watched {
 pub struct Finding {
     pub own: GuardedResult,
     pub second: Second,
+    /// Whether `DeregisterCriticalServiceAfter` applies.
+    pub may_remove: bool,
 }
 
 /// The result of another server.
@@ -63,8 +66,12 @@ const REASON_BYTES_MAX: usize = 256;
 
 impl Watched {
     pub fn new(check: Arc<Check>, definition: Definition) -> Watched {
+        let verdict = match has_run(&check) {
+            true => Verdict::resume(definition.thresholds, &check.status),
+            false => Verdict::new(definition.thresholds),
+        };
         let definition = Arc::new(definition);
-        Watched { check, definition, disputes: 0, asked: None, written: None, critical_since: None }
+        Watched { check, definition, disputes: 0, asked: None, written: None, critical_since: None, verdict }
     }
 
     /// Returns the status that the next probe may have without another server being asked, besides passing.
@@ -72,7 +79,7 @@ impl Watched {
         self.asked.filter(|asked| now < *asked + SECOND_PROBE_INTERVAL).map(|_| self.check.status.clone())
     }
 
-    pub fn record(&mut self, Finding { own, second }: Finding, now: Instant) -> Step {
+    pub fn record(&mut self, Finding { own, second, may_remove }: Finding, now: Instant) -> Step {
         let former_disputes = std::mem::take(&mut self.disputes);
         let critical_since = self.critical_since.take();
         if second != Second::NotAsked {
@@ -101,7 +108,9 @@ impl Watched {
             _ => own,
         };
 
-        if result.status == Status::Critical {
+        let Some(status) = self.verdict.record(result.status) else { return Step::Keep };
+        let result = ProbeResult { status, ..result };
+        if result.status == Status::Critical && may_remove {
             let since = *self.critical_since.insert(critical_since.unwrap_or(now));
             let is_over =
                 self.definition.deregister_critical_service_after.is_some_and(|limit| now - since >= limit);
@@ -113,14 +122,17 @@ impl Watched {
     }
 
     fn write(&mut self, ProbeResult { status, output }: ProbeResult, now: Instant) -> Step {
-        let is_urgent =
-            status != self.check.status || output.starts_with(REFUSED) != refusal(&self.check).is_some();
+        let is_refused = output.starts_with(REFUSED);
+        let interval = if is_refused { &self.check.interval } else { &self.definition.interval_text }.clone();
+        let is_urgent = status != self.check.status
+            || is_refused != refusal(&self.check).is_some()
+            || interval != self.check.interval;
         let may_write_output = self.written.is_none_or(|written| now >= written + OUTPUT_INTERVAL);
         if !is_urgent && (*output == *self.check.output || !may_write_output) {
             return Step::Keep;
         }
         self.written = Some(now);
-        let check = Box::new(Check { status, output: output.into(), ..Check::clone(&self.check) });
+        let check = Box::new(Check { status, output: output.into(), interval, ..Check::clone(&self.check) });
         Step::Write(Command::Txn(vec![Op::Check { verb: RowVerb::Cas, check }]))
     }
 

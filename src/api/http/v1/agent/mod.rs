@@ -157,8 +157,10 @@ async fn register_service(call: Call) -> Outcome {
     for check in definition.with_sidecar().flat_map(|definition| &definition.checks) {
         call.api.registrations.may_run(check)?;
     }
+    let timeouts = definition.checks.iter().filter_map(|check| check.timeout_warning(&check.id));
+    let mistakes = definition.service.meta_warnings().chain(timeouts).collect();
     call.change(Change::RegisterService { definition, replace_checks }).await?;
-    Ok(Reply::empty())
+    Ok(Reply::empty().with_mistakes(mistakes))
 }
 
 async fn deregister_service(call: Call) -> Outcome {
@@ -198,7 +200,7 @@ async fn maintenance(call: Call, target: MaintenanceTarget) -> Outcome {
     call.change(change).await?;
     let Some(error) = call.api.registrations.unsaved() else { return Ok(Reply::empty()) };
     let warning = format!("the change is in effect, but not saved, so a restart would undo it: {error}");
-    Ok(Reply::empty().with("x-lictor-warning", warning.replace(|char| !(' '..='~').contains(&char), "?")))
+    Ok(Reply::empty().with_warning(&warning))
 }
 
 async fn checks(call: Call) -> Outcome {
@@ -220,8 +222,9 @@ async fn checks(call: Call) -> Outcome {
 async fn register_check(call: Call) -> Outcome {
     let definition = definition::check(call.body()?, token_to_store(&call))?;
     call.api.registrations.may_run(&definition)?;
+    let mistakes = Vec::from_iter(definition.timeout_warning(&definition.id));
     call.change(Change::RegisterCheck(definition)).await?;
-    Ok(Reply::empty())
+    Ok(Reply::empty().with_mistakes(mistakes))
 }
 
 async fn deregister_check(call: Call) -> Outcome {

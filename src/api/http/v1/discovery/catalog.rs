@@ -21,7 +21,7 @@ use crate::http::{
 use lictor_catalog::{
     Access, CatalogService, Command, NodeEntry, NodeRecord, ServiceRecord, View, acl::Resource, fold,
 };
-use lictor_cluster::{Datacenters, Repeat};
+use lictor_cluster::{Datacenters, ExternalChecks, Repeat};
 
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
@@ -50,11 +50,23 @@ pub const DATACENTERS_ROUTE: Route =
 /// Decodes the body as a command and proposes it.
 async fn write(call: Call, decode: register::Decode) -> Outcome {
     let command = decode(call.body()?, call.api.datacenter())?;
+    let mut mistakes = Vec::new();
+    let mut with_probes = None;
     if let Command::Register(register) = &command {
         super::check_copies::check_registration(register, call.catalog().unfiltered())?;
+        mistakes.extend(register.service.iter().flat_map(|service| service.meta_warnings()));
+        mistakes.extend(ExternalChecks::mistakes(register));
+        with_probes =
+            register.checks.iter().any(|check| check.definition.is_some()).then(|| register.clone());
     }
     call.propose(command).await??;
-    Ok(Reply::json(|json| json.flag(true)))
+    let mut reply = Reply::flag(true).with_mistakes(mistakes);
+    if let Some((register, server)) = with_probes.zip(call.api.cluster.server()) {
+        reply = reply.with_warning(
+            &server.external_checks().warnings(call.catalog().unfiltered(), &register).join("; "),
+        );
+    }
+    Ok(reply)
 }
 
 /// Lists the names of all datacenters: this one, and then the nearest first.

@@ -15,7 +15,8 @@ use crate::http::{
     },
 };
 use lictor_catalog::{
-    Access, Check, Health, HealthCheck, HealthService, Instance, Status, acl::Resource, filter::Filter, fold,
+    Access, Check, Health, HealthCheck, HealthService, Instance, Status, View, acl::Resource, filter::Filter,
+    fold,
 };
 
 pub const ROUTES: &[Route] = &[
@@ -70,7 +71,7 @@ async fn node(call: Call) -> Outcome {
     let (key, filter) = (fold(call.name("Missing node name")?), call.filter()?);
     call.read(Scope::NodeChecks(key.as_ref().into()), |view, json| {
         let checks = view.unfiltered().node(&key).into_iter().flat_map(|entry| view.checks_on(entry));
-        json.list(|json| write(json, checks, &filter));
+        json.list(|json| write(json, view, checks, &filter));
     })
     .await
 }
@@ -86,11 +87,11 @@ async fn checks(call: Call) -> Outcome {
             let mut of_node: Vec<&Arc<Check>> = Vec::new();
             for instance in wanted {
                 if of_node.first().is_some_and(|check| check.node != instance.node.name) {
-                    write(json, of_node.drain(..), &filter);
+                    write(json, view, of_node.drain(..), &filter);
                 }
                 of_node.extend(instance.checks.iter());
             }
-            write(json, of_node, &filter);
+            write(json, view, of_node, &filter);
         });
     })
     .await
@@ -104,7 +105,7 @@ async fn state(call: Call) -> Outcome {
             let entries = view.nodes().filter(|entry| call.wants_node(entry.node()));
             for entry in call.sorted_by_distance(view, entries, |entry| &entry.node().name) {
                 let checks = view.checks_on(entry).filter(|check| state == ANY || check.status == status);
-                write(json, checks, &filter);
+                write(json, view, checks, &filter);
             }
         });
     })
@@ -114,10 +115,16 @@ async fn state(call: Call) -> Outcome {
 /// Writes the matching checks of one node, sorted by ID.
 fn write<'a>(
     json: &mut Json,
+    view: &View,
     checks: impl IntoIterator<Item = &'a Arc<Check>>,
     filter: &Filter<HealthCheck>,
 ) {
     let mut checks: Vec<_> = checks.into_iter().filter(|check| filter.matches(check)).collect();
     checks.sort_by(|a, b| fold(&a.id).cmp(&fold(&b.id)));
-    checks.iter().for_each(|check| encode::check(json, check, (check.created, check.modified)));
+    for check in checks {
+        match check.definition.is_some() && view.may_write_check(check) {
+            true => encode::check_for_writer(json, check),
+            false => encode::check(json, check, (check.created, check.modified)),
+        }
+    }
 }

@@ -104,7 +104,7 @@ keys! {
         _enterprise: Ignored = "$enterprise",
     }
 
-    /// The definition of a check, which only servers can run. Unlike at an agent, keys have no aliases, and
+    /// The definition of a check, which only servers can run. Unlike at an agent, only the keys for TLS have aliases, and
     /// unknown keys are dropped.
     pub(crate) struct CheckDefinition {
         interval: DurationText,
@@ -115,8 +115,8 @@ keys! {
         method: String,
         body: String,
         disable_redirects: bool,
-        tls_server_name: String = "TLSServerName",
-        tls_skip_verify: bool = "TLSSkipVerify",
+        tls_server_name: String = "TLSServerName|tls_server_name",
+        tls_skip_verify: bool = "TLSSkipVerify|tls_skip_verify",
         tcp: String = "TCP",
         tcp_use_tls: bool = "TCPUseTLS",
         udp: String = "UDP",
@@ -126,6 +126,9 @@ keys! {
         h2ping: String = "H2PING",
         h2ping_use_tls: bool = "H2PingUseTLS",
         output_max_size: i64,
+        success_before_passing: i64,
+        failures_before_warning: i64,
+        failures_before_critical: i64,
         script_args: Vec<Text>,
         docker_container_id: String = "DockerContainerID",
         shell: String,
@@ -347,6 +350,9 @@ impl CheckDefinition {
             text(json, "H2PING", &self.h2ping);
             flag(json, "H2PingUseTLS", self.h2ping_use_tls);
             number(json, "OutputMaxSize", self.output_max_size);
+            number(json, "SuccessBeforePassing", self.success_before_passing);
+            number(json, "FailuresBeforeWarning", self.failures_before_warning);
+            number(json, "FailuresBeforeCritical", self.failures_before_critical);
             if !self.script_args.is_empty() {
                 json.key("ScriptArgs").texts(&self.script_args);
             }

@@ -29,7 +29,7 @@ use lictor_catalog::{
     acl::{Operation, Resource},
     fold, msgpack,
 };
-use lictor_cluster::{NEVER_CHECKED, problems};
+use lictor_cluster::{is_external_note, problems};
 use lictor_dns::{
     ConditionStatus, ExplainedCheck, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation,
     Subject, Viewpoint,
@@ -123,7 +123,7 @@ async fn explain(call: Call) -> Outcome {
 
 /// Returns whether a note of a server also holds for the agent that has asked it.
 fn is_passed_on(note: &str) -> bool {
-    note.starts_with(PROBLEM) || note.starts_with(NEVER_CHECKED)
+    note.starts_with(PROBLEM) || is_external_note(note)
 }
 
 /// Returns an explanation, with the further key `Container` if the name is that of a container.

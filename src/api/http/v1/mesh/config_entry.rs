@@ -90,7 +90,12 @@ async fn write(call: Call) -> Outcome {
         return Err(HttpError::failed("Config entries are not supported by this agent"));
     }
     let changes = VALIDATIONS.run(|| changes(&call)).await?;
-    propose(&call, changes).await.map(Reply::flag)
+    let others = call.api.cluster.known_datacenters().names_by_distance();
+    let is_datacenter =
+        |name: &str| others.iter().chain([call.api.datacenter()]).any(|known| **known == *name);
+    let entries = changes.iter().filter_map(|change| change.entry.as_ref());
+    let mistakes = entries.flat_map(|entry| entry.warnings(is_datacenter)).collect();
+    Ok(Reply::flag(propose(&call, changes).await?).with_mistakes(mistakes))
 }
 
 /// Decodes and validates the body of a write.

@@ -3,6 +3,7 @@
 pub(super) mod backup;
 pub(super) mod confirm_failed;
 pub(super) mod export;
+mod external_checks;
 pub(super) mod keyring;
 pub(super) mod problems;
 pub(super) mod snapshot;
@@ -40,6 +41,8 @@ pub const ROUTES: &[Route] = &[
         |call| Box::pin(transfer_leader(call))).rejects(Enterprise::None),
     Route::new("/v1/operator/autopilot/configuration", &["GET", "PUT"], Read(Resource::Operator),
         Write(Resource::Operator), Repeat::IfNotExecuted, |call| Box::pin(autopilot(call))).rejects(Enterprise::None),
+    Route::new("/v1/operator/external-checks", &["GET", "PUT"], Read(Resource::Operator), Write(Resource::Operator),
+        Repeat::Always, |call| Box::pin(external_checks::handle(call))).rejects(Enterprise::None),
     Route::get("/v1/operator/autopilot/health", Read(Resource::Operator), |call| Box::pin(health(call)))
         .rejects(Enterprise::None).answered_by(AnsweredBy::Leader),
     Route::get("/v1/operator/autopilot/state", Read(Resource::Operator), |call| Box::pin(state(call)))

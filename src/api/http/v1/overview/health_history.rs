@@ -1,22 +1,25 @@
 //! `/v1/health/history` and the routes below it, which Consul does not have: past changes of nodes, instances and checks.
 //!
-//! Each server has a history of its own. One that lacks a part of the requested time asks the others, and returns the
-//! response that lacks the least.
+//! Each server has a history of its own. One that lacks a part of the requested time asks the others. It takes the
+//! response that lacks the least, and fills its gaps from the rest.
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use hyper::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Deserialize;
 use tokio::time::timeout;
 
-use super::latest_history::LatestHistory;
+use super::{
+    latest_history::LatestHistory,
+    merged_history::{History, merge},
+};
 use crate::http::{
-    health_history::{CheckList, EventList, Gap, HealthHistory, HistoryQuery, Position, Time},
+    health_history::{CheckList, Gap, HealthHistory, HistoryQuery, Position, Time},
     request::Call,
     response::{Body, HttpError, Outcome, Reply},
     routing::{FILTERED, Requirement::Objects, Route},
+    typed_time::TypedTime,
 };
 use lictor_cluster::own_request::{OwnRequest, OwnResponse};
 
@@ -44,14 +47,6 @@ const COMPARED_TIME: i64 = 30 * Time::DAY;
 /// Histories may begin this many milliseconds apart, and still count as equally long.
 const START_TOLERANCE: i64 = 5 * Time::SECOND;
 
-/// The part of a response that says what the history lacks. A server of 0.1.0 sends no gaps, so its response is invalid.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Coverage {
-    since: Time,
-    gaps: Vec<Gap>,
-}
-
 async fn events(call: Call) -> Outcome {
     let query = read_period(&call)?;
     let limit = super::number(&call, "limit")?.unwrap_or(EVENTS).clamp(1, EVENTS_MAX);
@@ -69,28 +64,20 @@ async fn events(call: Call) -> Outcome {
     if let Ok(list) = &mut list {
         list.next = list.position.map(|position| cursor_text(own, position)).unwrap_or_default();
     }
-    let coverage =
-        |list: &EventList| Coverage { since: list.since, gaps: list.gaps.clone().unwrap_or_default() };
-    if cursor.is_none()
-        && let Some(better) = find_better(&call, &uri, period, list.as_ref().ok().map(coverage)).await
-    {
-        return Ok(better);
+    match cursor {
+        None => complete(&call, &uri, period, list, limit).await,
+        Some(_) => Reply::serialized(&list.map_err(HttpError::failed)?),
     }
-    Reply::serialized(&list.map_err(HttpError::failed)?)
 }
 
 async fn instances(call: Call) -> Outcome {
-    let query = read_period(&call)?;
+    let query = HistoryQuery { tag: call.query.get("tag").map(String::from), ..read_period(&call)? };
     if query.services.is_empty() && query.node.is_none() {
         return Err(HttpError::bad("Missing ?service or ?node"));
     }
     let (uri, period) = (uri(INSTANCES_PATH, &query), (query.since, query.until));
     let list = history(&call).instances(query).await;
-    let own = list.as_ref().ok().map(|list| Coverage { since: list.since, gaps: list.gaps.clone() });
-    match find_better(&call, &uri, period, own).await {
-        Some(better) => Ok(better),
-        None => Reply::serialized(&list.map_err(HttpError::failed)?),
-    }
+    complete(&call, &uri, period, list, EVENTS_MAX).await
 }
 
 async fn checks(call: Call) -> Outcome {
@@ -112,6 +99,7 @@ fn read_names(call: &Call) -> Result<HistoryQuery, HttpError> {
         view: call.current_catalog()?,
         services: Vec::from_iter(call.query.get("service").map(String::from)),
         node: call.query.get("node").map(String::from),
+        tag: None,
         since: Time(0),
         until: Time(i64::MAX),
     })
@@ -122,10 +110,10 @@ fn read_period(call: &Call) -> Result<HistoryQuery, HttpError> {
     let (all, now) = (read_names(call)?, Time::now());
     let read = |name: &str| {
         let invalid = |expected| HttpError::bad(format!("Invalid value for ?{name}: {expected}"));
-        call.query.get(name).map(|text| Time::parse(text, now).map_err(invalid)).transpose()
+        call.query.get(name).map(|text| TypedTime::parse(text, now.0).map_err(invalid)).transpose()
     };
-    let since = read("since")?.map_or(all.since, |(first, _)| first);
-    let until = read("until")?.map_or(all.until, |(_, last)| last);
+    let since = read("since")?.map_or(all.since, |typed| Time(typed.first));
+    let until = read("until")?.map_or(all.until, |typed| Time(typed.after(since.0).last));
     if until < since {
         return Err(HttpError::bad("Invalid value for ?until: it is before ?since"));
     }
@@ -152,6 +140,7 @@ fn uri(path: &str, query: &HistoryQuery) -> String {
     let pairs = [
         ("service", query.services.first().cloned()),
         ("node", query.node.clone()),
+        ("tag", query.tag.clone()),
         ("since", Some(query.since.to_string())),
         ("until", until),
     ];
@@ -161,26 +150,38 @@ fn uri(path: &str, query: &HistoryQuery) -> String {
     format!("{path}?stale&local{}", pairs.into_iter().filter_map(encode).collect::<String>())
 }
 
-/// Returns the response of another server that lacks less of the period. `own` is `None` if this history is unreadable.
-async fn find_better(call: &Call, uri: &str, period: (Time, Time), own: Option<Coverage>) -> Option<Reply> {
+/// Responds with what all servers know about a period, if this one lacks a part of it.
+async fn complete<H: History>(
+    call: &Call,
+    uri: &str,
+    period: (Time, Time),
+    own: Result<H, String>,
+    limit: usize,
+) -> Outcome {
     let until = period.1.min(Time::now()).0;
     let since = if period.0 == Time(0) { until - COMPARED_TIME } else { period.0.0 };
     // Each gap counts, however short it is.
-    let missing = |coverage: &Coverage| {
+    let missing = |history: &H| {
+        let (start, gaps) = history.coverage()?;
         let overlap = |gap: &Gap| (gap.until.0.min(until) - gap.from.0.max(since)).max(0) + START_TOLERANCE;
-        let start = if coverage.since.0 > since { coverage.since.0 - since + START_TOLERANCE } else { 0 };
-        start + coverage.gaps.iter().map(overlap).sum::<i64>()
+        let start = if start.0 > since { start.0 - since + START_TOLERANCE } else { 0 };
+        Some(start + gaps.iter().map(overlap).sum::<i64>())
     };
-    let own = own.as_ref().map_or(i64::MAX, missing);
-    if own == 0 {
-        return None;
+    let own_missing = own.as_ref().ok().and_then(missing).unwrap_or(i64::MAX);
+    let responses = ask_servers(call, uri, |_| own_missing > 0, SERVER_TIMEOUT).await;
+
+    let others = responses.iter().filter_map(|response| serde_json::from_slice::<H>(&response.body).ok());
+    let mut all = Vec::from_iter(others.filter_map(|other| Some((missing(&other)?, other))));
+    let error = own.map(|own| all.push((own_missing - START_TOLERANCE, own))).err();
+    all.sort_by_key(|(lacking, _)| *lacking);
+    let merged = all.into_iter().map(|(_, history)| history).reduce(|base, other| merge(base, other, limit));
+    let reply = Reply::serialized(&merged.ok_or_else(|| HttpError::failed(error.unwrap_or_default()))?)?;
+    if let Some(caller) =
+        call.authorization.as_ref().filter(|_| responses.iter().any(|other| other.header(FILTERED).is_some()))
+    {
+        caller.mark_as_filtered();
     }
-    let rate = |response: OwnResponse| {
-        let lacking = missing(&serde_json::from_slice(&response.body).ok()?);
-        (lacking <= own - START_TOLERANCE).then_some((lacking, response))
-    };
-    let responses = ask_servers(call, uri, |_| true, SERVER_TIMEOUT).await;
-    responses.into_iter().filter_map(rate).min_by_key(|(lacking, _)| *lacking).map(|(_, best)| pass_on(best))
+    Ok(reply)
 }
 
 /// Sends a request with the caller's token to some of the other servers, unless the call has the parameter `local`.

@@ -35,6 +35,7 @@ impl HealthHistory for LatestHistory {
             instance: instance.service.id.clone(),
             registered: vec![Period::default()],
             outages: failing(instance).map(outage).collect(),
+            kept: Vec::new(),
         };
         let instances = Vec::from_iter(query.view.instances(Access::Direct, &service).map(describe));
         let list =

@@ -4,6 +4,7 @@
 pub(super) mod agent;
 pub(super) mod health_history;
 mod latest_history;
+mod merged_history;
 mod node_list;
 mod restored;
 mod service_list;

@@ -1,0 +1,67 @@
+//! `lictor operator external-checks`: the networks in which the servers check hosts without an agent.
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::{
+    client::{Client, ClientError, Request},
+    failure::{Failure, Outcome, ResultExt},
+    output::{OutputFormat, print, print_error, print_json},
+};
+use lictor_catalog::Network;
+
+#[derive(Args)]
+pub struct ExternalChecks {
+    /// add this network or address; repeatable
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
+    allow: Vec<Network>,
+    /// take this one out of the list; repeatable
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
+    remove: Vec<Network>,
+    /// obey DeregisterCriticalServiceAfter in these checks (at first false)
+    #[arg(long)]
+    deregister_critical: Option<bool>,
+    #[command(flatten)]
+    output: OutputFormat,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Policy {
+    networks: Vec<String>,
+    deregister_critical: bool,
+}
+
+const PATH: &str = "/v1/operator/external-checks";
+
+pub async fn external_checks(client: Client, flags: ExternalChecks) -> Outcome {
+    let former: Policy = match client.read(Request::get(PATH)).await {
+        Err(ClientError::Status(404, _)) => {
+            return Err(Failure::new("The agent and all servers need lictor 0.3.0 for this"));
+        }
+        result => result.context("Error reading the networks")?,
+    };
+
+    for network in flags.remove.iter().filter(|network| !former.networks.contains(&network.to_string())) {
+        print_error(format_args!("Warning: the list has no entry {network}."));
+    }
+    let mut policy = former.clone();
+    policy.deregister_critical = flags.deregister_critical.unwrap_or(former.deregister_critical);
+    policy.networks.retain(|stored| flags.remove.iter().all(|network| network.to_string() != *stored));
+    for network in flags.allow.iter().map(Network::to_string) {
+        if !policy.networks.contains(&network) {
+            policy.networks.push(network);
+        }
+    }
+    let body = json!(policy).to_string();
+    if policy != former {
+        client.ok(Request::put(PATH).body(body.clone())).await.context("Error storing the networks")?;
+    }
+    if flags.output.is_json() {
+        return print_json(body.as_bytes());
+    }
+    let networks = if policy.networks.is_empty() { "none".into() } else { policy.networks.join(", ") };
+    let removal = if policy.deregister_critical { "applies" } else { "is ignored" };
+    print(format_args!("Networks: {networks}\nDeregisterCriticalServiceAfter {removal}."))
+}
