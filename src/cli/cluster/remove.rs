@@ -219,7 +219,7 @@ async fn remove_datacenter(client: &Client, name: &str, is_confirmed: bool) -> O
     follow_key_change(client, true, DATACENTER_GOSSIP).await
 }
 
-/// Names the open invitations that have the address of no remaining server.
+/// Names the open invitations whose servers have all been removed.
 async fn warn_of_invitations(client: &Client) {
     let open: Vec<Value> = client.read(Request::get("/v1/acl/invitations")).await.unwrap_or_default();
     for invitation in open.iter().filter(|invitation| invitation["ServersRemoved"] == true) {
