@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{
     page::{assert_accessible, assert_no_errors, open, start},
-    page_lists::wait_for_texts,
+    page_lists::{go, wait_for_texts},
     support::{Agent, browser::Page, host::Host, run, run_cli, security::ROOT, site::Site},
 };
 
@@ -169,7 +169,7 @@ pub(crate) fn open_as_administrator(site: &Site, path: &str) -> Option<Page> {
 }
 
 #[test]
-fn hosts_have_a_list_apart_from_the_tokens_of_people() {
+fn hosts_are_beside_the_nodes_and_their_tokens_have_a_separate_list() {
     let oak = Site::start("oak", &[]);
     let _ash = Site::start("ash", &[&oak.invite(&["-services=web,api-*"])]);
     // Its description alone does not make a token that of a host.
@@ -178,17 +178,28 @@ fn hosts_have_a_list_apart_from_the_tokens_of_people() {
     let Some(page) = open_as_administrator(&oak, "dc1/acls/tokens") else { return };
     let text = page.wait_for_text("Host elm in dc1");
     assert!(!text.contains("Host oak") && !text.contains("Host ash"), "{text}");
+    wait_for_texts(&page, ".lists a", &["Tokens", "Policies", "Roles", "Invitations"]);
+    page.run("await page.click('text=Tokens of hosts (2)')");
+    page.wait_for_text("Host ash in dc1");
+    assert_accessible(&page);
 
-    click(&page, "", "Hosts");
+    click(&page, "", "Nodes");
+    click(&page, "", "Invited hosts");
     let version = env!("CARGO_PKG_VERSION");
     page.wait_for_text(&format!("ash\tclient agent\t{version}\talive\tweb, api-*\t"));
     page.wait_for_text(&format!("oak\tserver\t{version}\talive\tany service\t"));
-    page.run("await page.click('text=Tokens of hosts (2)')");
-    page.wait_for_text("Host ash in dc1");
     assert_accessible(&page);
     page.run("await page.fill('#search', 'api-')");
     wait_for_texts(&page, ".column-host", &["ash"]);
 
+    // A bookmark of the list under Access opens it under Nodes.
+    go(&page, "view=access&list=hosts&search=oak");
+    wait_for_texts(&page, "nav [aria-current]", &["Nodes", "Invited hosts"]);
+    wait_for_texts(&page, ".column-host", &["oak"]);
+    click(&page, "", "All nodes");
+    wait_for_texts(&page, "nav [aria-current]", &["Nodes", "All nodes"]);
+
+    click(&page, "", "Access");
     click(&page, "", "Policies");
     let actions = |name: &str| {
         page.run(&format!("return await page.textContent('tbody tr:has-text(\"{name}\") .column-actions')"))

@@ -1,9 +1,8 @@
-// Access control: the token in use, what a token may do, and the lists of tokens, policies, roles, hosts and invitations.
+// Access control: the token in use, what a token may do, and the lists of tokens, policies, roles and invitations.
 
 import { html } from "./vendor/preact.js";
 import { hasToken, pathOf, useData, usePlace } from "./api.js";
 import { Expiry, Grants } from "./grants.js";
-import { Hosts } from "./hosts.js";
 import { Invitations } from "./invitations.js";
 import { Facts, Section, Show, Title } from "./parts.js";
 import { Policies, Roles } from "./policies.js";
@@ -15,7 +14,6 @@ const LISTS = [
   { name: "tokens", label: "Tokens", component: Tokens },
   { name: "policies", label: "Policies", component: Policies },
   { name: "roles", label: "Roles", component: Roles },
-  { name: "hosts", label: "Hosts", component: Hosts },
   { name: "invitations", label: "Invitations", component: Invitations },
 ];
 

@@ -1,7 +1,8 @@
-// The list of nodes, with the role, the version and the worst instance of each. What fails comes first.
+// The view with the nodes of the catalog and, with access control, the invited hosts.
 
 import { html } from "./vendor/preact.js";
-import { pathOf, useData } from "./api.js";
+import { pathOf, useData, usePlace } from "./api.js";
+import { Hosts } from "./hosts.js";
 import { Choice, HealthBar, Mark, Pages, ROWS, Search, Show, Table, Title, count, firstRow } from "./parts.js";
 import { Address, addressText } from "./text.js";
 import { Link, NodeLink, view } from "./url.js";
@@ -17,6 +18,23 @@ const ROLES = { server: "server", client: "client agent", external: "no agent" }
  */
 
 export function Nodes() {
+  const { ACLsEnabled } = usePlace().agent;
+  const showsHosts = ACLsEnabled && view().list === "hosts";
+  return html`
+    <${Title} name="Nodes">${!showsHosts && html`<${Search} label="Search nodes" />`}<//>
+    ${
+      ACLsEnabled &&
+      html`<nav class="lists" aria-label="Lists">
+        <${Link} to=${{ view: "nodes" }} aria-current=${showsHosts ? null : "true"}>All nodes<//>
+        <${Link} to=${{ view: "nodes", list: "hosts" }} aria-current=${showsHosts ? "true" : null}>Invited hosts<//>
+      </nav>`
+    }
+    <${showsHosts ? Hosts : NodeList} />
+  `;
+}
+
+/** The list of nodes, with the role, the version and the worst instance of each. What fails comes first. */
+function NodeList() {
   const { search, health, role } = view();
   const parameters = { node_details: "", search, node_health: health, role, nodes_from: firstRow(), limit: ROWS };
   /** @type {Loaded<{ Nodes: Part<NodeRow> }>} */
@@ -32,7 +50,6 @@ export function Nodes() {
     `;
   };
   return html`
-    <${Title} name="Nodes"><${Search} label="Search name, address or version" /><//>
     <section class="nodes">
       ${
         hasDetails &&

@@ -41,11 +41,13 @@ const TABS = [
 
 /** Returns the component that the URL selects, the name of its tab, and the name of the object that it shows. */
 function selected() {
-  const { view: wanted, service, node, key, folder, name, create } = view();
+  const { view: wanted, service, node, key, folder, name, create, list, check } = view();
   if (service) return { tab: "services", component: ServiceView, name: service };
   if (node) return { tab: "nodes", component: NodeView, name: node };
   if (key) return { tab: "keys", component: Key, name: key };
   if (folder !== undefined) return { tab: "keys", component: create === undefined ? Keys : NewKey, name: folder };
+  // Bookmarks may have this address for the hosts. With `check`, it opens the form for the rights of a token.
+  if (wanted === "access" && list === "hosts" && !check) return { tab: "nodes", component: Nodes, name: "" };
   const tab = TABS.find((tab) => tab.name === (name ? "dns" : wanted)) ?? TABS[0];
   return { tab: tab.name, component: tab.component, name: "" };
 }

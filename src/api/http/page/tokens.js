@@ -1,9 +1,10 @@
-// The list of the tokens of people and programs, and their creation and deletion.
+// The lists of the tokens of people, programs and hosts, and their creation and deletion.
 
 import { html } from "./vendor/preact.js";
 import { usePlace, write } from "./api.js";
 import { Change } from "./changes.js";
 import { Expiry, GrantFields, Grants, List, grantsIn, grantsOf, isBuiltIn, isOfHost, useList } from "./grants.js";
+import { Pages, ROWS, Show, Table, firstRow, isFound, number } from "./parts.js";
 import { useSecret } from "./secret.js";
 import { Link, view } from "./url.js";
 
@@ -40,14 +41,39 @@ export function Tokens({ own }) {
     texts=${(/** @type {Token} */ token) => [token.AccessorID, token.Description, ...grantsOf(token).map(({ name }) => name)]}
     create=${button}
     >${secret.box}<//
-  >`;
+  ><${HostTokens} loaded=${loaded} own=${own} />`;
+}
+
+/** The tokens of hosts, which the main list leaves out. @param {{ loaded: Loaded<Token[]>, own?: Token }} properties */
+function HostTokens({ loaded, own }) {
+  const all = loaded.data?.filter(isOfHost) ?? [];
+  if (all.length === 0) return null;
+  const found = all.filter(({ AccessorID, Description }) => isFound(AccessorID, Description));
+  const shown = found.slice(firstRow("tokens_from"), firstRow("tokens_from") + ROWS);
+  const table = () => html`
+    <${Table}
+      label="Tokens of hosts"
+      head=${["token", "rights", "expires", "actions"]}
+      rows=${shown.map((token) => tokenRow(token, token.AccessorID === own?.AccessorID))}
+      keys=${shown.map(({ AccessorID }) => AccessorID)}
+      empty="There are no tokens."
+    />
+    <${Pages} from="tokens_from" total=${found.length} label="Pages of tokens of hosts" />
+  `;
+  return html`<section class="access">
+    <details>
+      <summary>Tokens of hosts (${number(all.length)})</summary>
+      <p class="note">They include those of removed hosts. Deleting the token of a host removes the host.</p>
+      <${Show} from=${loaded}>${table}<//>
+    </details>
+  </section>`;
 }
 
 /** @param {Token} token */
 const nameOf = ({ Description, AccessorID }) => (Description ? `"${Description}"` : AccessorID);
 
 /** @param {Token} token @param {boolean} isInUse */
-export function tokenRow(token, isInUse) {
+function tokenRow(token, isInUse) {
   const { AccessorID, Description, Local, AuthMethod, ExpirationTime } = token;
   const badges = [isInUse && "in use", Local && "local", AuthMethod && `login with ${AuthMethod}`].filter(Boolean);
   const remove = async () => {
