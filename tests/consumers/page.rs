@@ -430,6 +430,18 @@ fn chart_has_the_queries_of_this_agent() {
 }
 
 #[test]
+fn dns_statistics_say_that_they_cover_one_agent() {
+    let agent = start(&[]);
+    agent.answers("web.service.consul", RecordType::A);
+    for view in ["?view=overview", "?view=dns"] {
+        let Some(page) = open(&agent, view) else { return };
+        let text = page.run("return await page.innerText('section:has(.chart)')").to_string();
+        assert!(text.contains("only this agent (test-1), not the whole datacenter"), "{view}: {text}");
+        assert_no_errors(&page);
+    }
+}
+
+#[test]
 fn long_lists_have_pages_and_a_search() {
     let services: String = (10..30).map(|number| format!("service {{ name = \"s{number}\" }}\n")).collect();
     let agent = start(&["-hcl", &services]);

@@ -19,7 +19,7 @@ import {
   timeText,
   useHiding,
 } from "./parts.js";
-import { QueryChart, useQueries } from "./queries.js";
+import { AgentScope, QueryChart, useQueries } from "./queries.js";
 import { Address, Id, Prose } from "./text.js";
 import { Link, NodeLink, ServiceLink, queryOf, view } from "./url.js";
 
@@ -112,6 +112,7 @@ function Failing({ checks, isFiltered }) {
 
 const Queries = () => html`
   <${Section} title="DNS queries of the last hour" tools=${html`<${Link} to=${{ view: "dns" }}>Frequent names<//>`}>
+    <${AgentScope} />
     <${Show} from=${useQueries()}>${(/** @type {DnsHistory} */ history) => html`<${QueryChart} history=${history} />`}<//>
   <//>
 `;

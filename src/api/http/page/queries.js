@@ -1,7 +1,7 @@
 // The DNS queries that this agent has answered in the last hour: a chart by response code, and the frequent names.
 
 import { html } from "./vendor/preact.js";
-import { useData } from "./api.js";
+import { useData, usePlace } from "./api.js";
 import { Empty, Section, Show, number, timeText } from "./parts.js";
 import { Link } from "./url.js";
 
@@ -12,6 +12,14 @@ const short = new Intl.NumberFormat("en", { notation: "compact" });
 
 /** @returns {Loaded<DnsHistory>} */
 export const useQueries = () => useData("/v1/agent/dns/history");
+
+/** Says that the DNS statistics are those of one agent. Its name is missing if the token may not read its node. */
+export function AgentScope() {
+  const { Node } = usePlace().agent;
+  return html`<p class="note">
+    These statistics cover only this agent${Node && ` (${Node})`}, not the whole datacenter.
+  </p>`;
+}
 
 /** @param {number[]} values */
 const sum = (values) => values.reduce((total, value) => total + value, 0);
@@ -63,6 +71,7 @@ export function Queries() {
     <//>`;
   return html`
     <${Section} title="Queries to this agent in the last hour">
+      <${AgentScope} />
       <${Show} from=${{ ...history, headers: undefined }}>${(/** @type {DnsHistory} */ data) => html`<${QueryChart} history=${data} />`}<//>
     <//>
     ${
@@ -86,5 +95,5 @@ function Ranking({ names, color }) {
       <span class="meter ${color}" style=${{ width: `${(100 * Count) / names[0].Count}%` }} />
     </li>`;
   };
-  return html`<ol class="ranking">${names.map(item)}</ol><p class="note">The numbers are estimates.</p>`;
+  return html`<ol class="ranking">${names.map(item)}</ol><p class="note">The numbers are estimates, for this agent only.</p>`;
 }

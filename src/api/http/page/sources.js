@@ -15,10 +15,10 @@ export function Sources() {
   const loaded = useData("/v1/agent/dns/sources");
   if (!loaded.data) return html`<${Section} title="Zones, recursors and cache"><${Show} from=${loaded} /><//>`;
   return html`
-    <${Section} title="Recursors"><${Show} from=${loaded}>${recursors}<//><//>
+    <${Section} title="Recursors of this agent"><${Show} from=${loaded}>${recursors}<//><//>
     <div class="columns">
       <${Section} title="Zones"><${Show} from=${loaded}>${zones}<//><//>
-      ${loaded.data.Recursors.length > 0 && html`<${Section} title="Cache"><${Show} from=${loaded}>${cache}<//><//>`}
+      ${loaded.data.Recursors.length > 0 && html`<${Section} title="Cache of this agent"><${Show} from=${loaded}>${cache}<//><//>`}
     </div>
   `;
 }
