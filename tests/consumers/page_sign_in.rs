@@ -100,7 +100,7 @@ fn read_only_link_shows_each_view_and_offers_no_changes() {
         ("view=datacenters", "No check fails."),
         ("view=access", "Initial Management Token"),
         ("view=access&list=policies", "invited-hosts"),
-        ("view=access&list=hosts", "any service"),
+        ("view=nodes&list=hosts", "any service"),
         ("view=agent", "Listeners"),
     ] {
         go(&page, view);
@@ -115,6 +115,28 @@ fn read_only_link_shows_each_view_and_offers_no_changes() {
     }
     let path = format!("/v1/kv/motd?token={}", secret_of(&page));
     assert_eq!(request((oak.address, 8500).into(), "PUT", &path, "changed").0, 403);
+    assert_no_errors(&page);
+}
+
+#[test]
+fn header_fits_a_phone() {
+    let oak = Site::start("oak", &[]);
+    // The header has the most items with a read-only token that expires.
+    let Some(page) = Page::open(&link(&oak, &["-read-only"])) else { return };
+    wait_for_element(&page, "header >> text=read-only");
+    let layout = page.run(
+        "await page.setViewportSize({ width: 360, height: 640 });
+        return await page.locator('header').evaluate((header) => {
+            const isCutOff = (item) => !item.checkVisibility()
+                || item.scrollWidth > item.clientWidth
+                || item.getBoundingClientRect().right > innerWidth;
+            const items = [...header.querySelectorAll('a, button, .agent, .badge')];
+            return { cutOff: items.filter(isCutOff).map((item) => item.textContent), height: header.offsetHeight };
+        })",
+    );
+    assert_eq!(layout["cutOff"], json!([]));
+    assert!(layout["height"].as_u64().unwrap() <= 140, "{layout}");
+    assert_accessible(&page);
     assert_no_errors(&page);
 }
 
