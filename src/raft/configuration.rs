@@ -41,14 +41,25 @@ fn has_data(metrics: &openraft::RaftMetrics<ServerId, VersionedPeer>) -> bool {
     metrics.last_log_index.is_some() || metrics.vote.leader_id.term > 0
 }
 
+impl Change {
+    /// Describes the change with the names of the servers. One that is not among `servers` appears with its ID.
+    pub fn describe(&self, servers: &[Server]) -> String {
+        let name = |id: &ServerId| match servers.iter().find(|server| server.id == *id) {
+            Some(server) => server.peer.to_string(),
+            None => format!("{id:x}"),
+        };
+        match self {
+            Change::AddLearner(_, peer) => format!("add {peer} without a vote"),
+            Change::Promote(id) => format!("give {} a vote", name(id)),
+            Change::Remove(id) => format!("remove {}", name(id)),
+            Change::Update(id, peer) => format!("store the new identity of {}: {peer}", name(id)),
+        }
+    }
+}
+
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Change::AddLearner(id, peer) => write!(f, "add {peer} without a vote, as {id:x}"),
-            Change::Promote(id) => write!(f, "give {id:x} a vote"),
-            Change::Remove(id) => write!(f, "remove {id:x}"),
-            Change::Update(id, peer) => write!(f, "store the new identity of {id:x}: {peer}"),
-        }
+        f.write_str(&self.describe(&[]))
     }
 }
 

@@ -168,11 +168,12 @@ impl VotersTask {
                         Change::Remove(id)
                     }
                 };
-                let changed = raft.change_with_version(change.clone(), version).await;
+                let described = change.describe(&raft.servers());
+                let changed = raft.change_with_version(change, version).await;
                 changes.attempted(String::new, changed.clone().err());
                 match changed {
                     Ok(()) => {
-                        tracing::info!("changed the Raft configuration: {change}");
+                        tracing::info!("changed the Raft configuration: {described}");
                         removed = failed.or(removed);
                         // If many members have failed at once, they may return.
                         obsolete.retain(|name| !member_sync.unconfirmed().contains(&fold_key(name)));
@@ -183,7 +184,7 @@ impl VotersTask {
                     Err(error) => {
                         tracing::warn!(
                             error,
-                            "failed to change the Raft configuration ({change}), will retry"
+                            "failed to change the Raft configuration ({described}), will retry"
                         );
                         tokio::time::sleep(RETRY_PAUSE).await;
                     }
