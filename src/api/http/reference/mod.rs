@@ -116,6 +116,9 @@ fn rights(requirement: Requirement, rest: &str, checked: Option<&String>) -> Opt
         Requirement::Nothing => return Some(checked.map_or("none", String::as_str).into()),
         Requirement::Objects => return checked.cloned(),
         Requirement::Read(resource) => format!("`{}:read`", resource.as_str()),
+        Requirement::ReadOrServer(resource) => {
+            format!("`{}:read`, or the token of an invited server", resource.as_str())
+        }
         Requirement::Write(resource) => format!("`{}:write`", resource.as_str()),
         Requirement::ReadOwn(resource) => format!("`{}:read` for the node of this agent", resource.as_str()),
         Requirement::WriteOwn(resource) => {

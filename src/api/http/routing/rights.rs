@@ -141,7 +141,10 @@ impl Call {
         let own_node = || self.api.cluster.identity().node_name.to_string();
         let (resource, operation, name) = match requirement {
             Requirement::Nothing | Requirement::Objects => return Ok(()),
-            Requirement::Read(resource) => (resource, Operation::Read, String::new()),
+            Requirement::ReadOrServer(_) if self.is_from_invited_server() => return Ok(()),
+            Requirement::Read(resource) | Requirement::ReadOrServer(resource) => {
+                (resource, Operation::Read, String::new())
+            }
             Requirement::Write(resource) => (resource, Operation::Write, String::new()),
             Requirement::ReadOwn(resource) => (resource, Operation::Read, own_node()),
             Requirement::WriteOwn(resource) => (resource, Operation::Write, own_node()),
@@ -149,6 +152,12 @@ impl Call {
             Requirement::WriteNamed(resource) => (resource, Operation::Write, self.rest.clone()),
         };
         self.require(resource, operation, &name)
+    }
+
+    fn is_from_invited_server(&self) -> bool {
+        let host =
+            self.authorization.as_ref().and_then(|authorization| authorization.token().host.as_deref());
+        host.is_some_and(|host| host.is_server && !host.is_removed)
     }
 
     /// # Errors

@@ -57,6 +57,8 @@ pub enum Requirement {
     Objects,
     /// The right to read a resource without names.
     Read(Resource),
+    /// That right, or the token of an invited server. Root on such a host can read the same from its disk.
+    ReadOrServer(Resource),
     /// The right to write a resource without names.
     Write(Resource),
     /// The right to read the object with the name of this agent's node.

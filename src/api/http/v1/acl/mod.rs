@@ -35,7 +35,7 @@ use crate::http::{
     response::{HttpError, Outcome, Reply},
     routing::{
         AnsweredBy, DatacenterIn, Enterprise,
-        Requirement::{Nothing, Objects, Read, Write, WriteOwn},
+        Requirement::{Nothing, Objects, Read, ReadOrServer, Write, WriteOwn},
         Route,
     },
 };
@@ -74,7 +74,7 @@ pub const ROUTES: &[Route] = &of_acls([
         |call| Box::pin(invitation::create(call))).datacenter_in(DatacenterIn::Primary),
     Route::write("/v1/acl/invitation/", &["DELETE"], Write(Resource::Acl), Repeat::IfNotExecuted,
         |call| Box::pin(invitation::revoke(call))).datacenter_in(DatacenterIn::Primary),
-    Route::get("/v1/acl/hosts", Read(Resource::Acl), |call| Box::pin(host::list(call))),
+    Route::get("/v1/acl/hosts", ReadOrServer(Resource::Acl), |call| Box::pin(host::list(call))),
     Route::write("/v1/acl/host/", &["PUT", "DELETE"], Write(Resource::Acl), Repeat::IfNotExecuted,
         |call| Box::pin(host::handle(call))).datacenter_in(DatacenterIn::Primary),
     Route::get("/v1/acl/secrets", Read(Resource::Acl), |call| Box::pin(rotation::show(call))),

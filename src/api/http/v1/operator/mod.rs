@@ -16,7 +16,7 @@ use crate::http::{
     response::{HttpError, Json, Outcome, Reply, encode},
     routing::{
         AnsweredBy, DatacenterIn, Enterprise,
-        Requirement::{Read, Write},
+        Requirement::{Read, ReadOrServer, Write},
         Route,
     },
 };
@@ -33,7 +33,7 @@ use lictor_cluster::{HealthSummary, PeerName, Repeat, ServerStatus, watch::Topic
 
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
-    Route::get("/v1/operator/raft/configuration", Read(Resource::Operator), |call| Box::pin(configuration(call)))
+    Route::get("/v1/operator/raft/configuration", ReadOrServer(Resource::Operator), |call| Box::pin(configuration(call)))
         .rejects(Enterprise::None),
     Route::write("/v1/operator/raft/peer", &["DELETE"], Write(Resource::Operator), Repeat::IfNotExecuted,
         |call| Box::pin(remove_peer(call))).rejects(Enterprise::None),
