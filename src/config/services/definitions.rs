@@ -48,11 +48,30 @@ const CHECK_ALIASES: &[(&str, &str)] = &[
 /// Maximum length of a DNS label (RFC 1035, section 2.3.4).
 const LABEL_BYTES_MAX: usize = 63;
 
+/// Returns what to write instead, if a file has the keys of a registration at its top level.
+fn advice_for_request_body(tree: &[Member]) -> Option<&'static str> {
+    let has_any = |keys: &[&str]| tree.iter().any(|member| keys.contains(&&*member.key.to_lowercase()));
+    if !has_any(&["name"]) || has_any(&["service", "services"]) {
+        None
+    } else if has_any(&["interval", "ttl"]) {
+        Some(r#"in a file, wrap it as {"check": {…}}"#)
+    } else if has_any(&["id", "port", "address", "tags", "check", "checks"]) {
+        Some(r#"in a file, wrap it as {"service": {…}}"#)
+    } else {
+        None
+    }
+}
+
 impl Definitions {
     /// Removes the definitions from all trees and validates them.
     pub fn take(trees: &mut [Vec<Member>], expander: &Expander, diagnostics: &Diagnostics) -> Self {
         let mut definitions = Definitions::default();
         for tree in trees {
+            if let Some((advice, first)) = advice_for_request_body(tree).zip(tree.first()) {
+                let text = format!("this looks like the body of a request to the HTTP API; {advice}");
+                diagnostics.error(first.value.location.clone(), text);
+                tree.clear();
+            }
             let is_definition =
                 |member: &mut Member| KEYS.iter().any(|key| member.key.eq_ignore_ascii_case(key));
             let mut members: Vec<Member> = tree.extract_if(.., is_definition).collect();

@@ -18,6 +18,9 @@ use crate::{
     },
 };
 
+/// End of the error for an invalid duration in a file.
+const DURATION_FORM: &str = r#"; write a duration in quotes and with a unit, such as "10s""#;
+
 /// A value of the tree, and the way to it.
 pub(super) struct Node<'a> {
     decoder: &'a Decoder<'a>,
@@ -253,7 +256,8 @@ impl<'a> Node<'a> {
             duration = match &*self.convert(value, Type::Duration)? {
                 Kind::Int(nanos) => DurationText { nanos: *nanos, text: String::new() },
                 Kind::Text(text) if is_file || !text.is_empty() => parse_duration(text).or_else(|error| {
-                    let in_file = format!("{}: invalid duration: {text:?}: {error}", self.path(false));
+                    let in_file =
+                        format!("{}: invalid duration: {text:?}: {error}{DURATION_FORM}", self.path(false));
                     self.fail(value, if is_file { in_file } else { error }).map(|()| DurationText::default())
                 })?,
                 _ => DurationText::default(),
@@ -380,7 +384,8 @@ impl<'a> Node<'a> {
             Type::Struct => ("struct", "map"),
         };
         if self.decoder.is_file() {
-            return value.wrong_type(&self.path(wanted == Type::Struct), in_file);
+            let form = if wanted == Type::Duration { DURATION_FORM } else { "" };
+            return value.wrong_type(&self.path(wanted == Type::Struct), in_file) + form;
         }
         let (found, field) = (value.json_type_name(), self.field_name());
         format!("json: cannot unmarshal {found} into field {field} of type {in_body}")
