@@ -45,6 +45,7 @@ use self::{
 use lictor_catalog::suggest::nearest;
 use lictor_config as config;
 use lictor_config::FlagError;
+use lictor_io::{host::Output, systemd};
 
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
@@ -67,7 +68,9 @@ pub fn simulate_agent(flags: Vec<String>) -> futures_util::future::LocalBoxFutur
 fn exit_code(outcome: Outcome) -> u8 {
     let Err(Failure { code, text, .. }) = outcome else { return 0 };
     if !text.is_empty() {
-        print_error(without_invitations(&text));
+        let text = without_invitations(&text);
+        let is_journal = systemd::is_journal(Output::Error);
+        print_error(if is_journal { systemd::with_priority(tracing::Level::ERROR, &text) } else { text });
     }
     code
 }

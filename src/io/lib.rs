@@ -42,6 +42,7 @@ pub mod shortage;
 #[cfg(feature = "sim")]
 pub mod sim;
 pub mod supervisor;
+pub mod systemd;
 pub mod task;
 pub mod telemetry;
 pub mod threads;

@@ -14,7 +14,9 @@ use tracing_subscriber::{
 
 use lictor_config as config;
 use lictor_io::{
+    host,
     mutex::lock,
+    systemd,
     telemetry::{Line, LogFile, Monitor, SYSLOG_SOCKET, Syslog, log_filter},
 };
 
@@ -37,7 +39,8 @@ pub fn start(settings: &config::Log) -> Result<(LevelHandle, Monitor), String> {
             Syslog::new(Path::new(SYSLOG_SOCKET), facility, json).map_err(|error| failed(&error))?;
         copies.push(LogCopy::new(format!("syslog at {SYSLOG_SOCKET}"), move |line| syslog.write(line)));
     }
-    let output = Output { json, copies: Mutex::new(copies) }.with_filter(filter);
+    let is_journal = systemd::is_journal(host::Output::Standard);
+    let output = Output { json, is_journal, copies: Mutex::new(copies) }.with_filter(filter);
     let monitor = Monitor::default();
     let followers = monitor.clone().with_filter(monitor.clone());
     let started = tracing_subscriber::registry().with(output).with(followers).try_init();
@@ -59,6 +62,7 @@ impl LevelHandle {
 /// Writes each line to standard output and to all copies.
 struct Output {
     json: bool,
+    is_journal: bool,
     copies: Mutex<Vec<LogCopy>>,
 }
 
@@ -77,8 +81,11 @@ impl<S: Subscriber> Layer<S> for Output {
         // A poisoned lock is safe to use, because a copy is never left in an invalid state.
         let mut copies = lock(&self.copies);
         let errors: Vec<Line> = copies.iter_mut().filter_map(|copy| copy.add(&line)).collect();
-        let text: String =
-            [&line].into_iter().chain(&errors).map(|line| line.format(self.json) + "\n").collect();
+        let format = |line: &Line| {
+            let text = line.format(self.json) + "\n";
+            if self.is_journal { systemd::with_priority(line.level(), &text) } else { text }
+        };
+        let text: String = [&line].into_iter().chain(&errors).map(format).collect();
         // If standard output is closed, the agent continues without it.
         let _ignored = io::stdout().lock().write_all(text.as_bytes());
     }

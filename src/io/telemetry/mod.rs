@@ -45,6 +45,7 @@ pub use metric::{Metric, ReadSummary, Value};
 pub use monitor::{LogLines, Monitor};
 pub use process::process_metrics;
 pub use statsd::{Dogstatsd, send as send_statsd};
+pub(crate) use syslog::severity;
 pub use syslog::{Facility, SYSLOG_SOCKET, Syslog};
 
 use crate::{clock, mutex::lock};

@@ -83,7 +83,7 @@ impl Syslog {
 }
 
 /// Returns the severity of RFC 3164, section 4.1.1.
-fn severity(level: Level) -> u8 {
+pub(crate) fn severity(level: Level) -> u8 {
     match level {
         Level::ERROR => 3,
         Level::WARN => 4,
