@@ -188,6 +188,7 @@ impl Agent {
             data_dir: state_dir.map(Into::into),
             read_config,
             reload_warnings: OnceLock::new(),
+            config_files: OnceLock::new(),
         });
         let mut tasks = JoinSet::new();
         if let (Some(datacenters), Some(_)) = (shared.cluster.datacenters(), &shared.wan) {
@@ -242,6 +243,11 @@ impl Agent {
     /// Sets where the warnings of the last reload are found, so that the client that has requested it can show them.
     pub fn set_reload_warnings(&self, warnings: watch::Receiver<Vec<String>>) {
         self.shared.reload_warnings.get_or_init(|| warnings);
+    }
+
+    /// Sets where the configuration files are, and their state at the start, so that the agent can name those that need a reload.
+    pub fn set_config_files(&self, flags: lictor_config::Flags, loaded: lictor_io::file_watch::FileStates) {
+        self.shared.config_files.get_or_init(|| host::config_files::ConfigFiles::new(flags, loaded));
     }
 
     /// Returns a token that is cancelled when a client asks over HTTP that this agent leaves.

@@ -15,6 +15,7 @@ use super::{
     backup::Backups,
     dns::zones::Zones,
     gossip::{membership::Membership, wan::Wan},
+    host::config_files::ConfigFiles,
     host::{interfaces, presence::Departure, resolv_conf::HostRecursors},
     resources::ReadConfig,
 };
@@ -76,6 +77,8 @@ pub struct Shared {
     pub read_config: ReadConfig,
     /// The warnings of the last call of `read_config`.
     pub reload_warnings: OnceLock<watch::Receiver<Vec<String>>>,
+    /// Unset if the configuration is not from files.
+    pub config_files: OnceLock<ConfigFiles>,
 }
 
 /// Published metrics, and the counters of modules that run as tasks.
@@ -190,7 +193,11 @@ impl Shared {
 
     /// Works like [`Shared::reload`], for the request of a client.
     pub async fn reload_for(&self, cause: Cause) -> Result<(), String> {
+        let files = self.config_files.get().map(|files| (files, files.states()));
         let result = self.try_reload(cause).await;
+        if let Some((files, states)) = files.filter(|_| result.is_ok()) {
+            files.set_loaded(states);
+        }
         // Every token may read problems, and the rest of an error can have values of the configuration.
         self.reloads.report(&result.as_ref().map_err(|error| error.split(": ").next().unwrap_or_default()));
         self.reloads.escalate();

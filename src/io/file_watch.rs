@@ -48,6 +48,13 @@ pub fn file_states(paths: impl IntoIterator<Item = PathBuf>) -> FileStates {
     paths.into_iter().map(with_state).collect()
 }
 
+impl FileState {
+    /// Returns whether the file was not written between both states. Its owner and its permissions may differ.
+    pub fn has_content_of(&self, other: &FileState) -> bool {
+        FileState { changed: other.changed, ..*self } == *other
+    }
+}
+
 impl FileWatch {
     /// Returns whether the files must be loaded. `loaded` is their state when they were loaded last. A change is loaded
     /// by the second check that sees it, so that all files are complete, and only once, even if it is faulty.

@@ -151,6 +151,7 @@ async fn execute(upload: &Upload, file: &str, stop: &CancellationToken) -> Resul
         Ok(None) => (format!("the command did not end within {:?}", upload.timeout), Vec::new()),
         Err(error) => (error, Vec::new()),
     };
+    let error = lictor_io::systemd::mention_sandbox(error);
     let output = String::from_utf8_lossy(&output);
     tracing::error!(file, error, output = output.trim(), "failed to upload a backup; will retry");
     Err(error)

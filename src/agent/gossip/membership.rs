@@ -29,6 +29,7 @@ use lictor_config::agent::{PoolSettings, Settings};
 use lictor_gossip::{
     self as gossip, BindError, EndReason, Kind, Members, Pool, StartError, Status, Tags, UserEvent,
 };
+use lictor_io::systemd;
 use lictor_io::telemetry::Counter;
 use lictor_raft::Leadership;
 
@@ -124,6 +125,7 @@ pub(crate) fn lan_settings(
 ) -> gossip::PoolSettings {
     let mut tags = tags(identity, pool.advertise_reconnect_timeout);
     tags.extend(pool.server_tags.clone());
+    tags.extend(systemd::is_in_sandbox().then(|| (systemd::SANDBOX_TAG.into(), "1".into())));
     let node = gossip::Settings {
         kind: Kind::Lan,
         name: identity.node_name.clone(),

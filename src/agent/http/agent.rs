@@ -77,6 +77,15 @@ impl Agent for Shared {
         })
     }
 
+    fn unloaded_files(&self) -> Pending<'_, Vec<String>> {
+        Box::pin(async {
+            match self.config_files.get() {
+                Some(files) => files.changed().await,
+                None => Vec::new(),
+            }
+        })
+    }
+
     fn reload_warnings(&self) -> Vec<String> {
         self.reload_warnings.get().map(|warnings| warnings.borrow().clone()).unwrap_or_default()
     }

@@ -59,6 +59,11 @@ pub trait Agent: Send + Sync + 'static {
         self.reload()
     }
 
+    /// Returns the configuration files that were added, written or deleted since the agent loaded them.
+    fn unloaded_files(&self) -> Pending<'_, Vec<String>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
     /// Returns what the last reload has not applied, such as keys that need a restart and skipped files.
     fn reload_warnings(&self) -> Vec<String> {
         Vec::new()

@@ -205,7 +205,8 @@ async fn run_agent(
     let mut watches = Watches::new(config);
     let (new_watches, mut reloaded_watches) = watch::channel(config.watches.clone());
     let (new_warnings, warnings) = watch::channel(Vec::new());
-    let config_reader = config_reader(flags, config.clone(), level.clone(), new_watches, new_warnings);
+    let config_reader =
+        config_reader(flags.clone(), config.clone(), level.clone(), new_watches, new_warnings);
     let resources = Resources { data_dir, activation, tls, monitor: monitor.clone() };
     let mut settings = config.agent.clone();
     // An agent that has joined by itself is not notified when its host shuts down.
@@ -218,6 +219,7 @@ async fn run_agent(
         }
     };
     agent.set_reload_warnings(warnings);
+    agent.set_config_files(flags, config.files.clone());
     let mut watchdog = notify::watchdog_interval().map(tokio::time::interval);
     let leaving = agent.leave_requested();
     let (mut ready, mut is_ready) = (pin!(agent.ready()), false);

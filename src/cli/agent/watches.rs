@@ -103,7 +103,13 @@ async fn run_watch(agent: AgentAddress, watch: Watch) -> Infallible {
         let (value, index) = changes.next(report).await;
         match run_handler(&watch.handler, &(value + "\n"), index).await {
             Ok(output) => tracing::debug!(watch = %watch.target, output, "watch handler completed"),
-            Err(error) => tracing::error!(watch = %watch.target, error, "watch handler failed"),
+            Err(error) => {
+                let error = match watch.handler {
+                    Handler::Program(_) => lictor_io::systemd::mention_sandbox(error),
+                    Handler::Http { .. } => error,
+                };
+                tracing::error!(watch = %watch.target, error, "watch handler failed");
+            }
         }
     }
 }

@@ -251,12 +251,15 @@ table! {
             "run `sudo lictor reset` there, and invite it as a new host";
     }
 
-    /// An invited agent has [no address](../hosts.md#addresses), or is such a copy. Only root's `lictor status` on that
-    /// host has it.
+    /// An invited agent has [no address](../hosts.md#addresses), or is such a copy. Or the unit of an agent fails at its
+    /// start. Only root's `lictor status` on that host shows this.
     AgentWaits = "agent_waits", Problem, is_counted: false {
         AgentWaits = "agent_waits",
             "the agent of this host cannot start yet",
             "give the host an address, or run `sudo lictor reset` if it is a copy";
+        UnitFails = "unit_fails",
+            "lictor.service cannot start",
+            "correct the error that it names; systemd then starts the agent";
     }
 
     /// Gossip reports failed members, and the leader [doubts it](../members.md#mass-failures).
@@ -497,7 +500,7 @@ table! {
 
     /// The agent runs with `-ignore-security-key`, and without these keys. Or it is a server whose port 8300 accepts other
     /// hosts without TLS. Or the gossip key can pose as any host, because [some hosts have
-    /// 0.1.0](upgrade-from-010.md#keys-of-hosts). Client agents show only their own and that of the leader.
+    /// 0.1.0](../upgrade.md#host-keys). Client agents show only their own and that of the leader.
     SecurityIgnored = "security_ignored", Note, is_counted: true {
         GossipKeyUnmanaged = "gossip_key_unmanaged",
             "the gossip key can pose as any host, and neither `lictor remove` nor `lictor rotate` changes it",
@@ -532,6 +535,9 @@ table! {
         LoopbackPublished = "loopback_published",
             "DNS returns a loopback address for a service, so clients on other hosts connect to themselves",
             "remove the address from the service, unless every host runs it";
+        ConfigNotLoaded = "config_not_loaded",
+            "a new, changed or deleted configuration file is not loaded yet",
+            "run `sudo lictor reload`";
         WeightsIgnored = "weights_ignored",
             "the catalog has weights or `Near`, but programs of this host may ignore them, because glibc sorts addresses",
             "set lictor.dns.host_port as docs/dns.md describes, or lictor.dns.spread = false";

@@ -59,13 +59,14 @@ pub const ROUTES: &[Route] = &[
 const RIGHTS_PAUSE: std::time::Duration = std::time::Duration::from_secs(2);
 
 async fn reload(call: Call) -> Outcome {
-    let has_body = call.query.has("warnings");
+    let changed = if call.query.has("changes") { Some(call.api.agent.unloaded_files().await) } else { None };
     call.api.agent.reload_for(call.cause()).await.map_err(HttpError::failed)?;
-    if !has_body {
-        return Ok(Reply::empty());
-    }
     let warnings = call.api.agent.reload_warnings();
-    Ok(Reply::json(|json| json.list(|json| warnings.iter().for_each(|warning| json.text(warning)))))
+    match changed {
+        Some(files) => Reply::serialized(&serde_json::json!({"ChangedFiles": files, "Warnings": warnings})),
+        None if call.query.has("warnings") => Reply::serialized(&warnings),
+        None => Ok(Reply::empty()),
+    }
 }
 
 async fn services(call: Call) -> Outcome {

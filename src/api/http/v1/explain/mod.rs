@@ -4,6 +4,7 @@ mod connection;
 mod containers;
 mod elsewhere;
 mod kubernetes;
+mod sandbox;
 mod unchecked;
 
 use std::{
@@ -79,6 +80,7 @@ async fn explain(call: Call) -> Outcome {
         add_notes(&call, &mut explanation);
         add_problems(&call, &mut explanation);
         unchecked::add_notes(&call, &mut explanation);
+        sandbox::add_note(&call, &mut explanation);
         match server {
             None => {}
             Some(Ok((mut server, is_incomplete))) => {
@@ -100,6 +102,8 @@ async fn explain(call: Call) -> Outcome {
         }
         if from.is_none() && call.query.get("response").is_none() {
             explanation.notes.extend(call.api.dns.spread_note(&explanation.message).map(String::from));
+            let unloaded = super::operator::problems::unloaded_files(&call).await;
+            explanation.notes.extend(unloaded.map(|note| note.text));
             containers::add_notes(&call, has_server, &mut explanation).await;
         }
         if has_server && from.is_none() && call.query.get("response").is_none() {
@@ -123,7 +127,7 @@ async fn explain(call: Call) -> Outcome {
 
 /// Returns whether a note of a server also holds for the agent that has asked it.
 fn is_passed_on(note: &str) -> bool {
-    note.starts_with(PROBLEM) || is_external_note(note)
+    note.starts_with(PROBLEM) || note.starts_with(sandbox::NOTE) || is_external_note(note)
 }
 
 /// Returns an explanation, with the further key `Container` if the name is that of a container.

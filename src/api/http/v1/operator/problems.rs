@@ -28,7 +28,27 @@ pub const DATACENTER_ROUTE: Route =
 async fn of_agent(call: Call) -> Outcome {
     let notes = anonymous::notes(&call).await;
     let scarce = too_few_healthy(&call).await;
-    list(&call, [problems::own(&call.api.cluster), notes, scarce].concat())
+    let unloaded = Vec::from_iter(unloaded_files(&call).await);
+    list(&call, [problems::own(&call.api.cluster), notes, scarce, unloaded].concat())
+}
+
+/// Returns the note about configuration files that need a reload, if the caller may read the settings of this agent.
+pub(crate) async fn unloaded_files(call: &Call) -> Option<Problem> {
+    let node = &call.api.cluster.identity().node_name;
+    call.check(Resource::Agent, Operation::Read, &**node).ok()?;
+    let files = call.api.agent.unloaded_files().await;
+    let code = Code::ConfigNotLoaded;
+    let summary = format!("{} ({})", code.row().summary, first_names(&files));
+    (!files.is_empty()).then(|| Problem::with_summary(code, node, summary))
+}
+
+/// Lists the first names, and counts the others.
+pub(crate) fn first_names(names: &[String]) -> String {
+    const SHOWN: usize = 5;
+    match names.split_at_checked(SHOWN) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
 }
 
 /// Returns the services with fewer healthy instances than their `lictor-min-healthy`, as the DNS server of this agent
