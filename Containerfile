@@ -2,7 +2,9 @@
 # which that program has the name `lictor`.
 FROM scratch
 COPY lictor /lictor
-# The state of an agent that runs with -data-dir=/data.
+# `lictor init` writes into the volume, and other commands find the token of the host there.
+ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/ LICTOR_VOLUME=/data
+# The files of `lictor init`, or the state of an agent that runs with -data-dir=/data.
 VOLUME /data
 WORKDIR /data
 # Requests between agents; gossip in the datacenter and between datacenters; HTTP; DNS

@@ -255,6 +255,9 @@ impl Admissions {
             }
             HostAction::Secrets(request) => self.answer_secrets(&request, origin, false, None).await,
             HostAction::Keyring(change) => self.change_keys(&change).await,
+            HostAction::DescribeInvitation { token, id } => {
+                Ok(join::describe_invitation(&self.server.raft().catalog(), &token, id))
+            }
             HostAction::RemovedServers => {
                 let catalog = self.server.raft().catalog();
                 Ok(HostResponse::RemovedServers(removed_servers(&catalog, self.context.datacenter())))

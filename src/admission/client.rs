@@ -26,7 +26,17 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Sends a request that can be repeated. Returns the response, and the authorities of the servers as PEM.
 pub async fn send(line: &InvitationLine, action: HostAction) -> Result<(HostResponse, String), JoinError> {
-    let (deadline, mut is_unsure) = (Instant::now() + RETRY_TIME, false);
+    send_until(line, action, Instant::now()).await
+}
+
+/// Works like [`send`], but keeps asking servers that cannot decide at least until `deadline`.
+pub async fn send_until(
+    line: &InvitationLine,
+    action: HostAction,
+    deadline: Instant,
+) -> Result<(HostResponse, String), JoinError> {
+    let deadline = deadline.max(Instant::now() + RETRY_TIME);
+    let mut is_unsure = false;
     loop {
         let (mut problems, mut has_false_server) = (Vec::new(), false);
         for server in &line.servers {

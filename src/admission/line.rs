@@ -54,7 +54,7 @@ impl InvitationLine {
     }
 
     /// Returns the authorities of a server that this invitation names. During a rotation, that is only the new one.
-    pub(crate) fn named_among(&self, all: Vec<Vec<u8>>) -> Option<Vec<Vec<u8>>> {
+    pub fn named_among(&self, all: Vec<Vec<u8>>) -> Option<Vec<Vec<u8>>> {
         let single = all.clone().into_iter().map(|authority| vec![authority]);
         [all].into_iter().chain(single).find(|some| InvitationLine::digest_of(some) == self.digest)
     }

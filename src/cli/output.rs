@@ -9,9 +9,10 @@ use std::{
 };
 
 use clap::Args;
+use serde::Serialize;
 use serde_json::Value;
 
-use super::failure::{Failure, Outcome};
+use super::failure::{Failure, Outcome, ResultExt};
 use lictor_io::{
     host::{self, Output},
     telemetry::escape_controls,
@@ -25,7 +26,17 @@ pub struct OutputFormat {
     format: Option<String>,
 }
 
+tokio::task_local! {
+    /// The stream of [`report`], if a command has chosen one.
+    static REPORTS: Output;
+}
+
 impl OutputFormat {
+    /// Runs a command that uses [`report`]. Those lines go to standard error if standard output is for JSON.
+    pub async fn with_reports<T>(&self, command: impl Future<Output = T>) -> T {
+        REPORTS.scope(if self.is_json() { Output::Error } else { Output::Standard }, command).await
+    }
+
     pub fn is_json(&self) -> bool {
         self.format.as_deref() == Some("json")
     }
@@ -56,7 +67,8 @@ pub fn print_bytes(bytes: &[u8]) -> Outcome {
 
 /// Prints a line about the progress of a command, which continues even if standard output is closed.
 pub fn report(text: impl Display) {
-    let _ignored = host::write(Output::Standard, (printable(&text.to_string()) + "\n").as_bytes());
+    let stream = REPORTS.try_get().unwrap_or(Output::Standard);
+    let _ignored = host::write(stream, (printable(&text.to_string()) + "\n").as_bytes());
 }
 
 /// Prints a line on standard error. If that is closed, the line is lost.
@@ -163,6 +175,11 @@ pub fn value_text(value: &Value) -> String {
 /// Does the same for a value that must not begin another line.
 pub fn value_line(value: &Value) -> String {
     escape_cells(&value_text(value))
+}
+
+/// Prints the result of a command as JSON.
+pub fn print_serialized(result: &impl Serialize) -> Outcome {
+    print_json(&serde_json::to_vec(result).context("Error writing JSON")?)
 }
 
 /// Prints a JSON response of the API.

@@ -55,6 +55,8 @@ pub enum HostAction {
     Keyring(KeyringChange),
     /// Asks for a certificate for HTTPS. Since 0.2.0.
     SignHttps(Box<HttpsRequest>),
+    /// Asks for which hosts the invitation with this ID is. Only a host that has joined may ask. Since 0.3.0.
+    DescribeInvitation { token: Secret, id: Uuid },
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -116,6 +118,10 @@ pub enum HostResponse {
     /// The servers have not stored the key of this host. Its token may be able to register it.
     UnknownKey,
     KeyringChanged,
+    Invitation {
+        role: HostRole,
+        datacenter: Text,
+    },
     /// A certificate as PEM.
     Signed(String),
     /// The request has had no effect, and other servers would refuse it, too.

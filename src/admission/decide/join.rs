@@ -13,7 +13,7 @@ use lictor_catalog::{
     Secret, Text, UNKNOWN_INVITATION, check_host_name, fold,
 };
 use lictor_gossip::Members;
-use lictor_rpc::{HostOrigin, HostResponse, Joined};
+use lictor_rpc::{HostOrigin, HostResponse, Joined, Standing};
 
 /// What a server knows about its datacenter when it decides.
 #[derive(Clone, Copy)]
@@ -252,4 +252,16 @@ pub fn withdrawn_node(catalog: &Catalog, datacenter: &Text, secret: &Secret) -> 
 /// Returns whether a node is from a snapshot of Consul, and no agent has taken it over.
 fn awaits_agent(node: &NodeEntry) -> bool {
     node.checks().iter().any(|check| *check.id == *RESTORED_SERF_HEALTH)
+}
+
+/// Returns the role and the datacenter of an invitation to the host that has this token.
+pub fn describe_invitation(catalog: &Catalog, secret: &Secret, id: Uuid) -> HostResponse {
+    let host = catalog.token_by_secret(&secret.0).and_then(|token| token.host.as_deref());
+    match (host, catalog.invitation(id)) {
+        (Some(host), _) if host.is_removed => HostResponse::Standing(Standing::Removed),
+        (Some(_), Some(invitation)) => {
+            HostResponse::Invitation { role: invitation.role, datacenter: invitation.datacenter.clone() }
+        }
+        _ => JoinError::UnknownInvitation.into(),
+    }
 }

@@ -10,9 +10,10 @@ use std::{
 use nix::libc;
 use serde::{Deserialize, Serialize};
 
+use crate::client::variable;
 use lictor_admission::secrets::{SECRETS_FILE, Stored};
 use lictor_config::{Config, Flags, load};
-use lictor_io::{host, plain_text::read_small_text};
+use lictor_io::plain_text::read_small_text;
 
 /// The directories of a host.
 #[derive(Clone)]
@@ -32,6 +33,9 @@ pub struct HostFile {
     /// Whether the host was set up with `-no-dns`. A repair then leaves the resolver alone, too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_dns: bool,
+    /// The package's `lictor.hcl`, if an agent has joined by itself while that file was unchanged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packaged_file: Option<PathBuf>,
 }
 
 pub const SYSTEM_CONFIG: &str = "/etc/lictor.d";
@@ -111,10 +115,7 @@ impl Layout {
 
     /// Returns the places of the files: those of `lictor init`, and those of an agent that has joined by itself.
     fn candidates() -> [Layout; 3] {
-        let (of_init, data) = match host::variable("LICTOR_DIR")
-            .filter(|name| !name.is_empty())
-            .map(PathBuf::from)
-        {
+        let (of_init, data) = match variable("LICTOR_DIR").map(PathBuf::from).or_else(volume) {
             Some(directory) => {
                 (Layout { data: directory.join("data"), config: directory.clone() }, directory)
             }
@@ -123,6 +124,13 @@ impl Layout {
         let of_agent = |data: PathBuf| Layout { config: data.join(OWN_CONFIG), data };
         [of_init, of_agent(data.clone()), of_agent(data.join(lictor_consul::data_dir::OWN))]
     }
+}
+
+/// Returns the directory that the container image has instead of those of the system, unless one of those is in use.
+pub fn volume() -> Option<PathBuf> {
+    let volume = variable("LICTOR_VOLUME")?;
+    let is_in_use = Path::new(SYSTEM_DATA).exists() || Path::new(SYSTEM_CONFIG).join(HOST).exists();
+    (!is_in_use).then(|| volume.into())
 }
 
 /// Returns what the agent has fetched from the servers. A file that cannot be read counts as empty.

@@ -1,8 +1,12 @@
 //! `lictor init`: makes this host the first server of a secured datacenter, or lets it join one with an invitation.
 
+mod again;
 pub mod at_start;
 mod consul;
+mod health;
+mod host_state;
 mod https;
+pub mod journal;
 pub mod layout;
 pub mod permissions;
 mod reach;
@@ -16,17 +20,20 @@ pub mod user;
 use std::{
     io::IsTerminal,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
 use clap::Args;
-use serde_json::Value;
-use tokio::time::{Instant, sleep, timeout};
+use serde::Serialize;
+use tokio::time::Instant;
 
 use self::{
     consul::ConsulAgent,
-    layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST_KEY, Layout, SECRETS, read_data, stored_secrets},
+    host_state::HostState,
+    layout::{
+        ADMIN_TOKEN, AUTHORITY, CONFIG, HOST_KEY, Layout, SECRETS, SYSTEM_CONFIG, read_data, stored_secrets,
+    },
     render::Own,
     servers::own_client,
     setup::{Before, Origin, Setup},
@@ -36,16 +43,16 @@ use super::{
     client::{Client, Request, block_on},
     dns::install,
     failure::{Failure, Outcome},
-    output::{print_error, report},
+    flags::parse_duration,
+    output::{OutputFormat, print_error, print_serialized, report},
 };
 use lictor_admission::{
     InvitationLine,
     secrets::{HostKey, KEY_FILE},
 };
-use lictor_api::http::status::Problem;
 use lictor_catalog::HostRole;
 use lictor_config::{AddressSource, Config, Flags, UNPROTECTED_KEY, load, parse_flags};
-use lictor_io::{atomic_file, host, net::reachable_address, problems::Code};
+use lictor_io::{atomic_file, host, net::reachable_address};
 
 #[derive(Args)]
 pub struct Init {
@@ -54,6 +61,12 @@ pub struct Init {
     /// file with the invitation (default: that in $LICTOR_INVITATION)
     #[arg(long, value_name = "FILE")]
     invitation_file: Option<String>,
+    /// fail without an invitation, instead of creating a datacenter; a host that is set up needs none
+    #[arg(long, conflicts_with_all = ["datacenter", "restore"])]
+    join: bool,
+    /// keep trying for this long until the servers answer, such as 10m
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    wait: Option<Duration>,
     /// address at which other agents reach this one (default: the agent chooses one, and follows changes)
     #[arg(long, value_name = "ADDRESS")]
     bind: Option<IpAddr>,
@@ -87,27 +100,41 @@ pub struct Init {
     /// on a host that is set up: turn HTTPS on, which restarts the agent
     #[arg(long, conflicts_with = "no_https")]
     https: bool,
+    #[command(flatten)]
+    output: OutputFormat,
 }
 
-/// Time limit for the agent to become a healthy member.
-const HEALTH_WAIT: Duration = Duration::from_secs(90);
-/// Time after which the command says what it waits for.
-const QUIET_TIME: Duration = Duration::from_secs(6);
+/// The output of `-format json`.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Summary {
+    changed: bool,
+    node: String,
+    datacenter: String,
+    server: bool,
+}
+
 /// Maximum number of lines on standard input. Further ones are not read.
 const INPUT_LINES_MAX: usize = 500;
-const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
 
-pub fn init(flags: Init) -> Outcome {
-    block_on(Box::pin(run(flags)))
+pub fn init(mut flags: Init) -> Outcome {
+    // A user who has mounted that directory into a container expects the files there.
+    flags.dir = flags.dir.or_else(|| layout::volume().filter(|_| !Path::new(SYSTEM_CONFIG).exists()));
+    block_on(Box::pin(async {
+        let summary = flags.output.with_reports(run(&flags)).await?;
+        if flags.output.is_json() { print_serialized(&summary) } else { Ok(()) }
+    }))
 }
 
-async fn run(flags: Init) -> Outcome {
+async fn run(flags: &Init) -> Result<Summary, Failure> {
     let failed = |text: String| Failure::new(format!("Error: {text}"));
     let is_system = flags.dir.is_none();
     let has_unit = is_system && unit::has_systemd();
     let connects_dns = is_system && !flags.no_dns;
-    let mut setup = plan(&flags).map_err(failed)?;
+    let mut setup = plan(flags).map_err(failed)?;
     let before = setup.check().map_err(failed)?;
+    check_origin(&setup, flags, before.is_some()).await.map_err(failed)?;
+    let former_state = HostState::read(&setup.layout, has_unit).await;
     // A host of 0.1.0 has not stored its flag.
     let keeps_dns = before.is_none() && (flags.https || setup.layout.host().is_some_and(|host| host.no_dns));
     let connects_dns = connects_dns && !keeps_dns;
@@ -133,12 +160,14 @@ async fn run(flags: Init) -> Outcome {
     setup.owner = User::find().filter(|_| is_system);
     match &before {
         Some(before) => create(&setup, before).await.map_err(failed)?,
-        None => repair(&setup, &flags).map_err(failed)?,
+        None => repair(&setup, flags).map_err(failed)?,
     }
     let adds_https =
         flags.https && before.is_none() && https::turn_on(&setup.layout, has_unit).await.map_err(failed)?;
 
-    let client = match (start(&setup.layout, has_unit).await, &before) {
+    // A new host can give its use of the invitation back only for a short time.
+    let deadline = if before.is_some() { Instant::now() } else { setup.deadline };
+    let client = match (start(&setup.layout, has_unit, deadline).await, &before) {
         (Ok(client), _) => client,
         (Err(error), None) if adds_https => {
             return Err(failed(https::take_back(&setup.layout, has_unit, error).await));
@@ -159,14 +188,37 @@ async fn run(flags: Init) -> Outcome {
             .map_err(failed)?;
     }
     let is_running = client.is_some();
+    let mut changed = HostState::read(&setup.layout, has_unit).await != former_state;
     if let Some(client) = client.filter(|_| connects_dns) {
         let kept = "The agent runs, but programs of this host do not find it yet. Run the same command again, or `lictor dns install -apply`.";
-        install::install(client, install::Install::apply())
-            .await
-            .map_err(|error| failed(format!("{}\n{kept}", error.text)))?;
+        changed |=
+            install::connect_host(client).await.map_err(|error| failed(format!("{}\n{kept}", error.text)))?;
     }
     report(next_steps(&setup, is_system, is_running, connects_dns));
-    Ok(())
+    let Config { node_name, datacenter, server, .. } = setup.layout.load().map_err(failed)?;
+    Ok(Summary { changed, node: node_name, datacenter, server })
+}
+
+/// Checks the invitation, or the lack of one, before anything changes. With `-wait`, a new host waits here for its servers.
+async fn check_origin(setup: &Setup, flags: &Init, is_new: bool) -> Result<(), String> {
+    match (&setup.origin, is_new) {
+        (Origin::Invited(line), false) => {
+            again::check_invitation(&setup.layout, line).await.map_err(|mismatch| mismatch.to_string())
+        }
+        (Origin::Invited(line), true) if flags.wait.is_some() => {
+            reach::wait_for_servers(line, setup.bind(), setup.deadline).await
+        }
+        (Origin::First { .. }, true) if flags.join => {
+            Err("-join: found no invitation; expected one as an argument, in -invitation-file or in LICTOR_INVITATION".into())
+        }
+        (Origin::First { datacenter, .. }, true) if at_start::is_variable_empty() => {
+            print_error(format_args!(
+                "Warning: LICTOR_INVITATION is empty, so this host creates a new datacenter {datacenter}. With -join, that is an error."
+            ));
+            Ok(())
+        }
+        _ => Ok(()),
+    }
 }
 
 fn plan(flags: &Init) -> Result<Setup, String> {
@@ -174,7 +226,7 @@ fn plan(flags: &Init) -> Result<Setup, String> {
     let invitation = match &flags.invitation[..] {
         [] => at_start::given(flags.invitation_file.as_deref())?,
         [word] if word == "-" => Some(read_input()),
-        [word] if !word.contains("lictor1-") && std::path::Path::new(word).is_file() => {
+        [word] if !word.contains("lictor1-") && Path::new(word).is_file() => {
             return Err(format!("{word} is a file; pass it with -invitation-file"));
         }
         words => Some(words.join(" ")),
@@ -210,7 +262,18 @@ fn plan(flags: &Init) -> Result<Setup, String> {
         advertise_wan: flags.advertise_wan,
         wants_https: !flags.no_https,
     };
-    Ok(Setup { layout, origin, own, http_addr, no_dns: flags.no_dns, address: None, owner: None, consul })
+    Ok(Setup {
+        layout,
+        origin,
+        own,
+        http_addr,
+        no_dns: flags.no_dns,
+        address: None,
+        owner: None,
+        consul,
+        deadline: Instant::now() + flags.wait.unwrap_or_default(),
+        packaged_file: None,
+    })
 }
 
 /// Reads standard input up to the end of an invitation. On a terminal, an empty line after its start also ends it.
@@ -293,26 +356,18 @@ async fn create(setup: &Setup, before: &Before) -> Result<(), String> {
 fn repair(setup: &Setup, flags: &Init) -> Result<(), String> {
     let path = setup.layout.file(CONFIG);
     report(format!("This host is set up already; {} stays as it is.", path.display()));
-    let given = [
-        ("-bind", flags.bind.is_some()),
-        ("-advertise-wan", flags.advertise_wan.is_some()),
-        ("-client", flags.client.is_some()),
-        ("-node", flags.node.is_some()),
-        ("-datacenter", flags.datacenter.is_some()),
-        ("-no-https", flags.no_https),
-        ("-restore", flags.restore.is_some()),
-        ("-from-consul", !flags.from_consul.is_empty()),
-    ];
-    let ignored: Vec<&str> =
-        given.into_iter().filter_map(|(flag, is_given)| is_given.then_some(flag)).collect();
+    // The start of the agent reports an invalid configuration.
+    let ignored = setup.layout.load().map(|config| again::ignored_flags(flags, &config)).unwrap_or_default();
     if !ignored.is_empty() {
         print_error(format_args!(
-            "Ignored {}. Change that file, or run `lictor reset` to start again.",
+            "Ignored {}, because such flags apply only to a new host.",
             ignored.join(", ")
         ));
     }
     keep_key(&setup.layout)?;
-    if let Some(authorities) = stored_secrets(&setup.layout.data).rotated_authorities() {
+    if let Some(authorities) = stored_secrets(&setup.layout.data).rotated_authorities()
+        && atomic_file::read(&setup.layout.file(AUTHORITY))?.as_deref() != Some(authorities.as_bytes())
+    {
         atomic_file::write(&setup.layout.file(AUTHORITY), authorities.as_bytes())?;
     }
     permissions::apply(&setup.layout, setup.owner)
@@ -331,7 +386,7 @@ fn keep_key(layout: &Layout) -> Result<(), String> {
 }
 
 /// Starts the unit, and waits until the agent is healthy. Returns `None` if there is no unit, and no agent runs.
-async fn start(layout: &Layout, has_unit: bool) -> Result<Option<Client>, String> {
+async fn start(layout: &Layout, has_unit: bool, deadline: Instant) -> Result<Option<Client>, String> {
     let config = layout.load()?;
     let client = own_client(layout, &config)?;
     if has_unit {
@@ -341,62 +396,9 @@ async fn start(layout: &Layout, has_unit: bool) -> Result<Option<Client>, String
     } else if client.send(Request::get("/v1/status/leader")).await.is_err() {
         return Ok(None);
     }
-    wait_until_healthy(&client, layout, &config).await?;
+    health::wait_until_healthy(&client, layout, &config, deadline).await?;
     report(format!("{} is a healthy member of {}.", config.node_name, config.datacenter));
     Ok(Some(client))
-}
-
-/// Waits until the leader has registered the node as alive, and the agent has no fault.
-async fn wait_until_healthy(client: &Client, layout: &Layout, config: &Config) -> Result<(), String> {
-    let start = Instant::now();
-    let mut shown = String::new();
-    loop {
-        let checked = timeout(QUIET_TIME, check_health(client, &config.node_name)).await;
-        let reason = match checked.unwrap_or(Ok(false)) {
-            Ok(true) => return Ok(()),
-            Ok(false) => format!(
-                "the servers do not see it; they must reach this host on port {} with TCP and UDP{}",
-                config.serf_lan_port,
-                if config.server {
-                    format!(", and on TCP port {}", config.server_port)
-                } else {
-                    String::new()
-                }
-            ),
-            Err(reason) => layout.standby().unwrap_or(reason),
-        };
-        if Instant::now() >= start + HEALTH_WAIT {
-            return Err(format!("the agent has not become a healthy member: {reason}"));
-        }
-        // A text with a time changes again and again.
-        let has_changed = reason.split(char::is_numeric).next() != shown.split(char::is_numeric).next();
-        if Instant::now() >= start + QUIET_TIME && has_changed {
-            print_error(format_args!("Waiting for the agent: {reason}"));
-            shown = reason;
-        }
-        sleep(HEALTH_INTERVAL).await;
-    }
-}
-
-/// Returns whether the node is alive in the catalog.
-///
-/// # Errors
-/// Returns the first fault of the agent.
-async fn check_health(client: &Client, node: &str) -> Result<bool, String> {
-    let problems: Vec<Problem> =
-        client.read(Request::get("/v1/agent/problems")).await.map_err(|error| error.to_string())?;
-    // The next step connects the resolver.
-    let of_resolver = [Code::ResolverDisconnected, Code::RecursorDead].map(|code| code.row().name);
-    let is_own_fault = |problem: &Problem| {
-        problem.is_fault() && !of_resolver.contains(&&*problem.code) && !problem.concerns_other_servers(node)
-    };
-    problems.into_iter().find(is_own_fault).map_or(Ok(()), |problem| Err(problem.text))?;
-    let checks = client.read(Request::get(format!("/v1/health/node/{node}"))).await;
-    let checks: Vec<Value> = checks.unwrap_or_default();
-    if !checks.iter().any(|check| check["CheckID"] == "serfHealth" && check["Status"] == "passing") {
-        return Ok(false);
-    }
-    https::check_certificate(client).await.map(|()| true)
 }
 
 fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bool) -> String {

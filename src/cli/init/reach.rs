@@ -8,8 +8,11 @@ use std::{
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::agent::address::{list_addresses, network};
-use lictor_admission::decide::address::Choice;
+use crate::{
+    agent::address::{list_addresses, network},
+    output::print_error,
+};
+use lictor_admission::{InvitationLine, decide::address::Choice};
 use lictor_io::net::{Stream, has_address, reason, source_for};
 
 /// Time after which a port counts as blocked.
@@ -33,6 +36,35 @@ pub fn choose_address(server: Option<SocketAddr>) -> Result<Choice, String> {
             list_addresses()
         )
     })
+}
+
+/// Waits until this host has its address and reaches a server of an invitation.
+///
+/// # Errors
+/// Returns the obstacle of the first attempt that ends after the deadline.
+pub async fn wait_for_servers(
+    line: &InvitationLine,
+    bind: Option<IpAddr>,
+    deadline: Instant,
+) -> Result<(), String> {
+    let mut shown = String::new();
+    loop {
+        let attempt = async {
+            bind.map(check_bind).transpose()?;
+            let mut line = line.clone();
+            let _keeps_its_addresses = line.resolve().await;
+            connect_to_any(&line.servers, bind).await
+        };
+        let Err(obstacle) = attempt.await else { return Ok(()) };
+        if Instant::now() >= deadline {
+            return Err(obstacle);
+        }
+        if obstacle != shown {
+            print_error(format_args!("Waiting: {obstacle}"));
+            shown = obstacle;
+        }
+        sleep(RETRY_PAUSE).await;
+    }
 }
 
 /// Returns a server that accepts a connection from `bind`.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     layout::{
         ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, HTTPS, KEYS, KNOWN, Layout, OWN_CONFIG,
-        SECRETS,
+        SECRETS, volume,
     },
     servers::{Servers, own_client},
     setup::entries,
@@ -107,7 +107,8 @@ pub fn reset(flags: Reset) -> Outcome {
     block_on(Box::pin(async { run(flags).await.map_err(|text| Failure::new(format!("Error: {text}"))) }))
 }
 
-async fn run(flags: Reset) -> Result<(), String> {
+async fn run(mut flags: Reset) -> Result<(), String> {
+    flags.dir = flags.dir.or_else(volume);
     let is_system = flags.dir.is_none();
     let has_unit = is_system && unit::has_systemd();
     let mut layout = Layout::of_flag(flags.dir.clone())?;
@@ -138,6 +139,12 @@ async fn run(flags: Reset) -> Result<(), String> {
     };
     if config.is_none() && layout.data.join("raft").exists() && !flags.force {
         return Err(format!("without {CONFIG}, this server cannot leave. -force resets it anyway"));
+    }
+    if layout.file(ADMIN_TOKEN).exists() {
+        print_error(format_args!(
+            "Administration must move to another host, because commands such as `lictor invite` need {}. Copy that file to the same place on a server that stays, with the mode 600.",
+            layout.file(ADMIN_TOKEN).display()
+        ));
     }
     if !flags.yes {
         confirm(&layout, &departure)?;

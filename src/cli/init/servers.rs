@@ -75,6 +75,23 @@ impl Servers {
         standing::ask(&self.connector, &self.addresses, action).await
     }
 
+    /// Returns the certificate authorities that this host trusts, as DER.
+    pub fn authorities(&self) -> Result<Vec<Vec<u8>>, String> {
+        self.connector.tls.as_ref().map_or(Ok(Vec::new()), AgentTls::authorities)
+    }
+
+    /// Asks for which hosts an invitation is. `None` if no server can say.
+    pub async fn describe_invitation(&self, id: Uuid) -> Option<HostResponse> {
+        let action = HostAction::DescribeInvitation { token: self.token.clone(), id };
+        let request = HostRequest { action, origin: None, id: None };
+        for server in &self.addresses {
+            if let Ok(Ok(response)) = timeout(SERVER_WAIT, request.send(&self.connector, *server)).await {
+                return Some(response);
+            }
+        }
+        None
+    }
+
     /// Ends the token and the certificate of this host, and frees its name.
     ///
     /// # Errors

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::{
@@ -58,6 +59,10 @@ pub struct Setup {
     pub owner: Option<User>,
     /// The agent whose files and registrations the host gets.
     pub consul: Option<ConsulAgent>,
+    /// The time until which the host keeps asking servers that cannot decide.
+    pub deadline: Instant,
+    /// See [`HostFile::packaged_file`].
+    pub packaged_file: Option<PathBuf>,
 }
 
 /// What existed before a setup, so that it can be taken back.
@@ -77,7 +82,8 @@ const PACKAGED: [&str; 2] = [
     r#"server=truebootstrap_expect=1datacenter="dc1"data_dir="/var/lib/lictor"bind_addr="127.0.0.1"recursors=[]lictor{dns{listen=["127.0.0.1:53"]}}"#,
 ];
 
-fn is_packaged(text: &[u8]) -> bool {
+/// Returns whether a configuration file is the unchanged one of a package.
+pub fn is_packaged(text: &[u8]) -> bool {
     let text = String::from_utf8_lossy(text);
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     PACKAGED.contains(&&*lines.flat_map(str::split_whitespace).collect::<String>())
@@ -115,8 +121,7 @@ impl Setup {
         matches!(self.origin, Origin::First { snapshot: None, .. })
     }
 
-    /// Checks that the setup overwrites nothing. Returns `None` if a setup has been completed before, and this one
-    /// has the same invitation or none.
+    /// Checks that the setup overwrites nothing. Returns `None` if a setup has been completed before.
     ///
     /// # Errors
     /// If the host is set up in another way.
@@ -129,7 +134,7 @@ impl Setup {
         let (host, existing) = (self.layout.host(), atomic_file::read(&self.layout.file(CONFIG))?);
         let is_repeated = host.as_ref().is_some_and(|host| host.invitation == self.invitation());
         let is_set_up = existing.as_ref().is_some_and(|text| !is_packaged(text));
-        if is_set_up && (is_repeated || host.is_some() && self.invitation().is_nil()) {
+        if is_set_up && host.is_some() {
             return Ok(None);
         }
         // An interrupted setup leaves only its own files, and no agent has run with them.
@@ -159,17 +164,11 @@ impl Setup {
         let obstacle =
             is_set_up.then(|| self.layout.file(CONFIG)).or(obstacle).or_else(|| entries(data).find(is_state));
         if let Some(path) = obstacle {
-            let advice = match host {
-                Some(_) if is_set_up => "run `lictor reset`".into(),
-                _ => format!(
-                    "stop its agent, and empty {} and {}; backups may stay",
-                    config.display(),
-                    data.display()
-                ),
-            };
             return Err(format!(
-                "this host is set up already: {} exists. To start again, {advice}",
-                path.display()
+                "this host is set up already: {} exists. To start again, stop its agent, and empty {} and {}; backups may stay",
+                path.display(),
+                config.display(),
+                data.display()
             ));
         }
         let keys = self.layout.file(KEYS);
@@ -208,7 +207,7 @@ impl Setup {
                 let (node, token) = (self.own.node.as_str().into(), Secret(token.as_str().into()));
                 let join =
                     HostAction::Join { invitation: line.secret, node, token, agent: Some(key.agent()) };
-                match client::send(line, join).await {
+                match client::send_until(line, join, self.deadline).await {
                     Ok((HostResponse::Joined(joined), authorities)) => (*joined, authorities),
                     Ok(_) => return Err(self.unsure("a server has sent an unexpected response")),
                     Err(error) if error.is_unsure || is_resumed && !error.is_final => {
@@ -275,6 +274,7 @@ impl Setup {
             invitation: self.invitation(),
             http_addr: self.http_addr.clone(),
             no_dns: self.no_dns,
+            packaged_file: self.packaged_file.clone(),
         };
         if !is_resumed {
             [HOST_TOKEN, HOST_KEY]

@@ -15,7 +15,7 @@ use lictor_io::{
     clock,
 };
 
-const NAME: &str = "lictor.service";
+pub const NAME: &str = "lictor.service";
 const PATH: &str = "/etc/systemd/system/lictor.service";
 /// Completes a unit that was copied from the examples of 0.1.0, or that an operator has written.
 const ADDITION_PATH: &str = "/etc/systemd/system/lictor.service.d/init.conf";
@@ -51,7 +51,18 @@ pub fn has_systemd() -> bool {
 
 /// Returns the ID of the user as which the unit runs. `None` while it does not run.
 pub async fn running_user() -> Option<u32> {
-    systemctl(&["show", "--property=UID", "--value", NAME]).await.ok()?.trim().parse().ok()
+    show("UID").await.trim().parse().ok()
+}
+
+/// Returns the values of properties of the unit, one in each line. Commas separate their names.
+pub async fn show(properties: &str) -> String {
+    systemctl(&["show", "--property", properties, "--value", NAME]).await.unwrap_or_default()
+}
+
+/// Returns the files that [`write`] can create.
+pub fn files() -> impl Iterator<Item = PathBuf> {
+    let further = FURTHER_UNITS.map(|(name, _)| Path::new(UNITS_PATH).join(name));
+    further.into_iter().chain([PATH, ADDITION_PATH, PROGRAM].map(PathBuf::from))
 }
 
 /// Creates the user `lictor` if it is missing. A unit with `DynamicUser=yes` also runs as this user once it exists, so
@@ -215,7 +226,7 @@ async fn systemctl(arguments: &[&str]) -> Result<String, String> {
 }
 
 /// Returns the standard output of a program.
-async fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
+pub async fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
     let failed =
         |reason: &dyn std::fmt::Display| format!("`{program} {}` failed: {reason}", arguments.join(" "));
     let output = timeout(TIME_LIMIT, Command::new(program).args(arguments).kill_on_drop(true).output()).await;

@@ -40,6 +40,9 @@ pub struct Flags {
     /// The address that an invited agent has chosen. It counts only if no key has one.
     #[arg(skip)]
     pub own_address: Option<IpAddr>,
+    /// The package's configuration file, if an invitation has replaced the single server that it describes.
+    #[arg(skip)]
+    pub packaged_file: Option<std::path::PathBuf>,
 }
 
 /// Values of the flags in `FLAGS`.

@@ -46,7 +46,13 @@ pub fn read(flags: &Flags, diagnostics: &Diagnostics) -> Vec<Vec<Member>> {
             format!("the configuration files in {paths} have {bytes} bytes; expected at most {max} MiB");
         diagnostics.error(SourceLocation::default(), text);
     } else {
-        trees.extend(paths.iter().filter_map(|file| read_file(file, flags.format, diagnostics)));
+        for file in &paths {
+            let Some(mut tree) = read_file(file, flags.format, diagnostics) else { continue };
+            if flags.packaged_file.as_ref() == Some(file) {
+                tree.retain(|member| !is_for_single_server(member));
+            }
+            trees.push(tree);
+        }
     }
     let mut scalars = Vec::new();
     merge(&mut scalars, flags.keys.scalars.clone());
@@ -56,6 +62,15 @@ pub fn read(flags: &Flags, diagnostics: &Diagnostics) -> Vec<Vec<Member>> {
         trees.extend(into_members(parse_hcl(&file, fragment, diagnostics), diagnostics));
     }
     trees
+}
+
+/// Returns whether a key of the package's file makes the agent a datacenter of its own.
+fn is_for_single_server(Member { key, value }: &Member) -> bool {
+    match key.as_str() {
+        "server" | "bootstrap_expect" | "datacenter" => true,
+        "bind_addr" => matches!(&value.kind, Kind::Text(address) if address == "127.0.0.1"),
+        _ => false,
+    }
 }
 
 /// Returns the state of all configuration files.

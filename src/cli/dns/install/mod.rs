@@ -64,7 +64,7 @@ pub struct Install {
     domain: Option<String>,
     /// address of lictor's DNS server (default: that of the agent, or 127.0.0.1:8600; port 53 for resolv.conf)
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_address)]
-    server: Option<SocketAddr>,
+    server: Vec<SocketAddr>,
     /// also forward reverse lookups for this network, such as 10.0.0.0/8, or private for all private networks;
     /// repeatable
     #[arg(long, value_name = "NETWORK")]
@@ -93,9 +93,9 @@ fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
 
 impl Install {
     /// Returns the flags with which `lictor init` connects the host.
-    pub fn apply() -> Install {
+    fn apply() -> Install {
         let (outside, root) = ("example.com".into(), "/".into());
-        let (resolver, domain, server, ask) = (None, None, None, None);
+        let (resolver, domain, ask) = (None, None, None);
         Install {
             dry_run: false,
             apply: true,
@@ -104,7 +104,7 @@ impl Install {
             is_for_init: true,
             resolver,
             domain,
-            server,
+            server: Vec::new(),
             reverse: Vec::new(),
             ask,
             outside,
@@ -122,7 +122,13 @@ pub async fn install(client: Client, flags: Install) -> Outcome {
     if flags.apply && (flags.undo || flags.dry_run) {
         return Err(Failure::new("dns install: -apply cannot be combined with -undo or -dry-run"));
     }
-    let needs_agent = !flags.undo && (flags.domain.is_none() || flags.server.is_none());
+    if let [_, .., last] = flags.server[..] {
+        print_error(format_args!(
+            "Warning: found {} flags -server; expected one, so only {last} is used. To survive the loss of a server, run a client agent on this host, and leave -server out.",
+            flags.server.len()
+        ));
+    }
+    let needs_agent = !flags.undo && (flags.domain.is_none() || flags.server.is_empty());
     let agent = if needs_agent { agent_settings(&client).await } else { AgentSettings::default() };
     let host = Host::new(flags.root.clone());
     match (flags.undo, flags.containers) {
@@ -132,16 +138,23 @@ pub async fn install(client: Client, flags: Install) -> Outcome {
             let domain = flags.domain.or(agent.domain).unwrap_or_else(|| "consul".into());
             containers::install(&host, &domain, flags.apply)
         }
-        (false, false) => {
-            let resolver = host.refine(resolver(&flags, &host)?);
-            let forwarding = forwarding(&flags, &agent, resolver)?;
-            change_resolver(&flags, &agent, resolver, &forwarding)?;
-            if flags.apply && host.is_running_system() {
-                test_programs(&flags, &host, resolver, &forwarding.domain).await?;
-            }
-            Ok(())
-        }
+        (false, false) => connect(&flags, &agent, &host).await.map(drop),
     }
+}
+
+/// Connects the resolver of this host for `lictor init`. Returns whether that has changed anything.
+pub async fn connect_host(client: Client) -> Result<bool, Failure> {
+    connect(&Install::apply(), &agent_settings(&client).await, &Host::new("/".into())).await
+}
+
+async fn connect(flags: &Install, agent: &AgentSettings, host: &Host) -> Result<bool, Failure> {
+    let resolver = host.refine(resolver(flags, host)?);
+    let forwarding = forwarding(flags, agent, resolver)?;
+    let has_changed = change_resolver(flags, agent, resolver, &forwarding)?;
+    if flags.apply && host.is_running_system() {
+        test_programs(flags, host, resolver, &forwarding.domain).await?;
+    }
+    Ok(has_changed)
 }
 
 /// What the running agent says about its DNS server.
@@ -171,12 +184,13 @@ async fn test_programs(flags: &Install, host: &Host, resolver: Resolver, domain:
     Ok(())
 }
 
+/// Returns whether it has changed a file or reloaded the resolver.
 fn change_resolver(
     flags: &Install,
     agent: &AgentSettings,
     resolver: Resolver,
     forwarding: &Forwarding,
-) -> Outcome {
+) -> Result<bool, Failure> {
     let host = Host::new(flags.root.clone());
     let snippets = render::render(resolver, forwarding).map_err(Failure::new)?;
     let changes = plan::install(resolver, forwarding, &host).map_err(Failure::new)?;
@@ -189,16 +203,17 @@ fn change_resolver(
     if !flags.apply {
         changes.iter().for_each(|change| show(change, &snippets));
         report("Nothing was changed. Run the command with -apply to make the changes.");
-        return Ok(());
+        return Ok(false);
     }
     if !host.is_running_system() {
         write(&host, resolver, &changes, &snippets)?;
-        return match flags.ask {
+        let tested = match flags.ask {
             Some(at) => {
                 test_resolver(at, forwarding, None).map_err(|text| Failure::new(format!("{text}\n{KEPT}")))
             }
             None => print("The resolver was not reloaded or tested, because -root is set."),
         };
+        return tested.map(|()| !changes.is_empty());
     }
     let at = flags.ask.unwrap_or(resolver_address(resolver, forwarding));
     let unchanged = |text: String| Failure::new(format!("{text}\nNothing was changed."));
@@ -240,7 +255,7 @@ fn change_resolver(
     reload_global()?;
     let tested = verify::eventually(|| first_server(&host, resolver, forwarding))
         .and_then(|()| test_resolver(at, forwarding, outside.as_ref()));
-    let Err(text) = tested else { return Ok(()) };
+    let Err(text) = tested else { return Ok(!is_current) };
     let result = if changes.is_empty() {
         "Nothing was changed.".into()
     } else if !is_reloaded {
@@ -368,6 +383,8 @@ fn forwarding(flags: &Install, agent: &AgentSettings, resolver: Resolver) -> Res
     let agent_server = reserved.or_else(|| agent.listeners.iter().min_by_key(rank)).copied();
     let server = flags
         .server
+        .last()
+        .copied()
         .or(agent_server)
         .unwrap_or((Ipv4Addr::LOCALHOST, if is_file { 53 } else { 8600 }).into());
     Ok(Forwarding { domain, server: reachable(server), reverse })

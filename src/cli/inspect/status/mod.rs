@@ -18,6 +18,7 @@ use crate::{
     client::{Client, ClientError},
     failure::{Failure, Outcome},
     flags::{duration_text, parse_duration},
+    init::{self, journal, layout::SYSTEM_DATA, unit},
     output::{OutputFormat, print, print_error, print_json},
 };
 use lictor_api::http::{
@@ -52,7 +53,7 @@ pub async fn status(client: Client, arguments: Arguments) -> Outcome {
     };
     let status = match result {
         Ok(status) => status,
-        Err(error) => return diagnose(&client, error, &arguments.output),
+        Err(error) => return diagnose(&client, error, &arguments.output).await,
     };
     if status.nodes.total == 0 {
         client.show_token_hint();
@@ -97,9 +98,25 @@ async fn wait(client: &Client, arguments: &Arguments, time: Duration) -> Result<
     last
 }
 
+/// Returns what keeps the agent of this host from starting, if the command has asked that agent.
+async fn problem_of_own_agent(client: &Client) -> Option<Problem> {
+    let address_of_unit = match init::layout::Layout::find() {
+        Some((layout, host)) => (layout.data.as_os_str() == SYSTEM_DATA).then_some(host.http_addr),
+        None => Some("127.0.0.1:8500".into()),
+    };
+    let is_unit = address_of_unit.is_some_and(|address| client.address() == format!("http://{address}"));
+    if is_unit
+        && unit::has_systemd()
+        && let Some(failure) = journal::start_failure().await
+    {
+        return Some(Problem::new(Code::UnitFails, &failure));
+    }
+    client.standby().map(|reason| Problem::new(Code::AgentWaits, reason))
+}
+
 /// Says why there is no status. The result is always a failure.
-fn diagnose(client: &Client, error: ReadError, output: &OutputFormat) -> Outcome {
-    match (error, client.standby()) {
+async fn diagnose(client: &Client, error: ReadError, output: &OutputFormat) -> Outcome {
+    match (error, problem_of_own_agent(client).await) {
         (ReadError::NoDatacenter { expected, found }, _) => {
             let text = format!(
                 "{found} of {expected} alive, NO LEADER: bootstrap_expect = {expected} waits for {} more; start them, and connect them with retry_join or `lictor join`",
@@ -110,8 +127,8 @@ fn diagnose(client: &Client, error: ReadError, output: &OutputFormat) -> Outcome
             }
             print(Layout::of_output().summary(&[("Servers", text)]))?;
         }
-        (ReadError::Unreadable { cause: ClientError::Failed(_), .. }, Some(reason)) => {
-            let problems = [Problem::new(Code::AgentWaits, reason)];
+        (ReadError::Unreadable { cause: ClientError::Failed(_), .. }, Some(problem)) => {
+            let problems = [problem];
             if output.is_json() {
                 print_json(json!({"Problems": problems}).to_string().as_bytes())?;
             } else {

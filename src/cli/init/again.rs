@@ -1,0 +1,77 @@
+//! `lictor init` on a host that is set up: checks that the host already is what the command asks for.
+
+use super::{Init, layout::Layout, servers::Servers};
+use lictor_admission::InvitationLine;
+use lictor_catalog::{HostRole, Invitation};
+use lictor_config::Config;
+use lictor_rpc::{HostResponse, Standing};
+
+/// Why an invitation does not fit a host that is set up.
+#[derive(Debug, thiserror::Error)]
+pub enum Mismatch {
+    #[error("this host is set up already as {own}, but the invitation is for {invited}. Nothing was changed")]
+    Role { own: String, invited: String },
+    #[error(
+        "this host is set up already as {0}, but the invitation is from other servers, or from before `lictor rotate`. Nothing was changed"
+    )]
+    Servers(String),
+    #[error("this host was removed from its datacenter. To join again, first run `lictor reset`")]
+    Removed,
+    #[error("{0}")]
+    Files(String),
+}
+
+/// Checks that an invitation is for the role and the datacenter of this host. Its secret is not sent anywhere.
+///
+/// Only the servers know the role. If they have deleted the invitation, or do not respond, its authority and its
+/// datacenter decide.
+pub async fn check_invitation(layout: &Layout, line: &InvitationLine) -> Result<(), Mismatch> {
+    let id = Invitation::id_of(line.secret);
+    if layout.host().is_some_and(|host| host.invitation == id) {
+        return Ok(());
+    }
+    let config = layout.load().map_err(Mismatch::Files)?;
+    let own = describe(config.server, &config.datacenter);
+    let servers = Servers::new(&config, &layout.data, line.servers.clone()).map_err(Mismatch::Files)?;
+    if line.named_among(servers.authorities().map_err(Mismatch::Files)?).is_none() {
+        return Err(Mismatch::Servers(own));
+    }
+    let invited = match servers.describe_invitation(id).await {
+        Some(HostResponse::Invitation { role, datacenter }) => {
+            describe(role != HostRole::Client, &datacenter)
+        }
+        Some(HostResponse::Standing(Standing::Removed)) => return Err(Mismatch::Removed),
+        _ => {
+            let contacted = line.server_name.split('.').nth(1).unwrap_or_default();
+            // The first server of another datacenter contacts the primary one.
+            let may_be_first = config.server && *config.agent.mesh.primary_datacenter == *contacted;
+            if contacted == config.datacenter || may_be_first {
+                return Ok(());
+            }
+            format!("a host of {contacted}")
+        }
+    };
+    if invited == own { Ok(()) } else { Err(Mismatch::Role { own, invited }) }
+}
+
+fn describe(is_server: bool, datacenter: &str) -> String {
+    format!("{} of {datacenter}", if is_server { "a server" } else { "a client agent" })
+}
+
+/// Returns the flags that apply only to a new host, except those whose value this host has anyway.
+pub fn ignored_flags(flags: &Init, config: &Config) -> Vec<&'static str> {
+    let is_other =
+        |flag: &Option<String>, own: &str| flag.as_ref().is_some_and(|name| !name.eq_ignore_ascii_case(own));
+    let agent = &config.agent;
+    let all = [
+        ("-bind", flags.bind.is_some_and(|ip| ip != agent.rpc.local_address)),
+        ("-advertise-wan", flags.advertise_wan.is_some_and(|ip| ip != config.advertise_wan)),
+        ("-client", flags.client.is_some_and(|ip| agent.http_addrs.iter().all(|own| own.ip() != ip))),
+        ("-node", is_other(&flags.node, &config.node_name)),
+        ("-datacenter", is_other(&flags.datacenter, &config.datacenter)),
+        ("-no-https", flags.no_https && !agent.https_addrs.is_empty()),
+        ("-restore", flags.restore.is_some()),
+        ("-from-consul", !flags.from_consul.is_empty()),
+    ];
+    all.into_iter().filter_map(|(flag, is_ignored)| is_ignored.then_some(flag)).collect()
+}
