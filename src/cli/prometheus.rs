@@ -16,6 +16,7 @@ use crate::{
     client::{Client, Request, if_found},
     cluster::invite::datacenters,
     failure::{Failure, Outcome, ResultExt},
+    flags::check_output,
     init::layout::{AUTHORITY, Layout},
     output::{count, print, print_error, print_exact, value_text},
 };
@@ -29,6 +30,9 @@ pub struct Prometheus {
     /// write to this file instead of standard output; only you and the group prometheus can read it, and the former file is kept
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
+    /// use the token of an earlier run if it still exists
+    #[arg(long)]
+    reuse: bool,
 }
 
 const TARGETS_PATH: &str = "/v1/agent/metrics/targets";
@@ -69,11 +73,14 @@ pub async fn prometheus(client: Client, flags: Prometheus) -> Outcome {
     };
 
     let token = match has_access_control {
-        true => Some(create_secret(&client, "prometheus").await?),
+        true => Some(create_secret(&client, "prometheus", flags.reuse).await?),
         false => None,
     };
     let text = render(&datacenter, client.address(), &authority, token.as_deref());
     match &output {
+        Some(path) if fs::read(path).is_ok_and(|former| former == text.as_bytes()) => {
+            print(format_args!("{} is up to date.", path.display()))?;
+        }
         Some(path) => {
             write(path, &text).context("Error writing the configuration")?;
             let agents = count(targets.len(), "agent");
@@ -85,9 +92,7 @@ pub async fn prometheus(client: Client, flags: Prometheus) -> Outcome {
         None => {
             print_exact(text.trim_end())?;
             if token.is_some() {
-                print_error(
-                    "This has a new token, so only root and Prometheus should be able to read its file.",
-                );
+                print_error("This has a token, so only root and Prometheus should be able to read its file.");
             }
         }
     }
@@ -192,16 +197,6 @@ scrape_configs:
         list_authorization = authorization("        "),
         list_tls = if agent.starts_with("https:") { tls("        ") } else { String::new() },
     )
-}
-
-/// Returns the absolute path of the flag `-output`, if a file can be written there.
-fn check_output(path: &Path) -> Result<PathBuf, String> {
-    let path = path::absolute(path).map_err(with_path(path))?;
-    if fs::symlink_metadata(&path).is_ok_and(|found| !found.is_file()) {
-        return Err(format!("{} is not a regular file", path.display()));
-    }
-    atomic_file::try_write(&path, b"")?;
-    Ok(path)
 }
 
 /// Replaces a file by one that only this user and Prometheus can read.

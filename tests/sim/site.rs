@@ -204,9 +204,8 @@ impl Site {
     }
 
     pub fn invite(&self, flags: &[&str]) -> String {
-        let created: Value =
-            serde_json::from_str(&self.run(&[&["invite", "-format=json"], flags].concat()).success())
-                .unwrap();
+        let finished = self.run(&[&["invite", "-format=json"], flags].concat());
+        let created: Value = serde_json::from_str(&finished.stdout).expect(&finished.stderr);
         created["Invitation"].as_str().unwrap().into()
     }
 

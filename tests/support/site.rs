@@ -65,8 +65,8 @@ impl Site {
     }
 
     pub fn invite(&self, flags: &[&str]) -> String {
-        let printed = run(self.command(&["invite", "-format=json"]).args(flags)).success();
-        let created: Value = serde_json::from_str(&printed).unwrap();
+        let finished = run(self.command(&["invite", "-format=json"]).args(flags));
+        let created: Value = serde_json::from_str(&finished.stdout).expect(&finished.stderr);
         created["Invitation"].as_str().unwrap().into()
     }
 

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{format::Kind, links::append};
 use crate::{
+    admin_right,
     client::{Client, ClientError, Request, Response, if_found},
     failure::{Failure, ResultExt},
     output::{print_error, value_text},
@@ -145,12 +147,18 @@ const COPY_DEADLINE: Duration = Duration::from_secs(10);
 const COPY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Creates a token for a program such as `prometheus` or `patroni:pg`, and its policy unless that exists. Returns the secret.
+/// With `reuses`, an earlier token of the program serves instead.
 ///
 /// # Errors
 /// The program is unknown or needs no token, or the agent refuses a request.
-pub async fn create_secret(client: &Client, program: &str) -> Result<String, Failure> {
+pub async fn create_secret(client: &Client, program: &str, reuses: bool) -> Result<String, Failure> {
     let grant = Grant::parse(program)?.ok_or_else(|| Failure::new(needs_no_token(program)))?;
-    let token: Value = grant.create(client, json!({})).await?.read().context("Error reading the token")?;
+    let earlier = if reuses { grant.find(client, None, false).await? } else { None };
+    let response = match earlier {
+        Some(response) => response,
+        None => grant.create(client, json!({})).await?,
+    };
+    let token: Value = response.read().context("Error reading the token")?;
     let secret = token["SecretID"].as_str().map(String::from);
     secret.ok_or_else(|| Failure::new("Error reading the token: it has no secret"))
 }
@@ -165,6 +173,39 @@ pub struct Grant {
     program: &'static Program,
     /// Empty if the program takes none.
     name: String,
+}
+
+/// The fields of a listed token that decide whether it can be used again.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct ListedToken {
+    #[serde(rename = "AccessorID")]
+    accessor: String,
+    create_index: u64,
+    description: String,
+    local: bool,
+    expiration_time: Option<String>,
+    policies: Vec<PolicyLink>,
+    roles: Vec<IgnoredAny>,
+    service_identities: Vec<IgnoredAny>,
+    node_identities: Vec<IgnoredAny>,
+    templated_policies: Vec<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct PolicyLink {
+    name: String,
+}
+
+impl ListedToken {
+    /// Returns whether the token has the rights of this policy and no others, and never expires.
+    fn has_only(&self, policy: &str) -> bool {
+        let others = [&self.roles, &self.service_identities, &self.node_identities, &self.templated_policies];
+        matches!(&self.policies[..], [only] if only.name == policy)
+            && others.iter().all(|links| links.is_empty())
+            && self.expiration_time.is_none()
+    }
 }
 
 impl Grant {
@@ -187,12 +228,35 @@ impl Grant {
         Ok(Some(Grant { program, name: name.into() }))
     }
 
+    /// Returns the oldest token that [`Grant::create`] has made with this description, unless its rights were changed.
+    pub async fn find(
+        &self,
+        client: &Client,
+        description: Option<&str>,
+        is_local: bool,
+    ) -> Result<Option<Response>, Failure> {
+        // With less than this right, the token would lack its secret.
+        admin_right::require(client).await?;
+        let description = description.map_or_else(|| self.description(), String::from);
+        let policy = self.policy_name();
+        let tokens: Vec<ListedToken> =
+            client.read(Request::get("/v1/acl/tokens")).await.context("Error listing the tokens")?;
+        let fits = |token: &&ListedToken| {
+            token.description == description && token.local == is_local && token.has_only(&policy)
+        };
+        let Some(oldest) = tokens.iter().filter(fits).min_by_key(|token| token.create_index) else {
+            return Ok(None);
+        };
+        let request = Request::get(format!("{}/{}", Kind::Token.path(), oldest.accessor));
+        client.ok(request).await.context("Error reading the token").map(Some)
+    }
+
     /// Creates a token with these fields and the policy of the program. Returns once this datacenter has the token.
     pub async fn create(&self, client: &Client, mut token: Value) -> Result<Response, Failure> {
         self.provide_policy(client).await?;
         append(&mut token, vec![("Policies", vec![json!({ "Name": self.policy_name() })])]);
         if token["Description"].is_null() {
-            token["Description"] = format!("for {}", self.title()).into();
+            token["Description"] = self.description().into();
         }
         let request = Request::put(Kind::Token.path()).body(token.to_string());
         let response = client.ok(request).await.context("Failed to create new token")?;
@@ -245,6 +309,10 @@ impl Grant {
             ));
         }
         Ok(())
+    }
+
+    fn description(&self) -> String {
+        format!("for {}", self.title())
     }
 
     fn title(&self) -> String {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::{
     flags::set_fields,
@@ -17,7 +17,7 @@ use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::{duration_text, is_set, parse_duration},
-    output::{print, print_error, value_text},
+    output::{print, print_error, print_serialized, value_text},
 };
 
 #[derive(Args)]
@@ -25,6 +25,9 @@ pub struct Create {
     /// program whose policy the token gets, such as traefik or patroni:pg; the policy is created if it is missing
     #[arg(long = "for", value_name = "PROGRAM[:NAME]")]
     program: Option<String>,
+    /// with -for: print the earlier token of this program and description, if there is one, instead of creating another
+    #[arg(long)]
+    reuse: bool,
     /// accessor ID of the token (default: a random one)
     #[arg(long, value_name = "UUID")]
     accessor: Option<String>,
@@ -164,7 +167,8 @@ impl Selected {
 const MISSING: &str = "Must specify the -accessor-id parameter";
 
 pub async fn create(client: Client, arguments: Create) -> Outcome {
-    let Create { program, accessor, secret, description, local, expires_ttl, links, format } = arguments;
+    let Create { program, reuse, accessor, secret, description, local, expires_ttl, links, format } =
+        arguments;
     let grant = match &program {
         Some(program) => match Grant::parse(program)? {
             Some(grant) => Some(grant),
@@ -173,7 +177,15 @@ pub async fn create(client: Client, arguments: Create) -> Outcome {
         None => None,
     };
     let lists = links.lists(&client).await?;
-    if grant.is_none() && lists.iter().all(|(_, items)| items.is_empty()) {
+    let has_links = lists.iter().any(|(_, items)| !items.is_empty());
+    if reuse
+        && (grant.is_none() || has_links || accessor.is_some() || secret.is_some() || expires_ttl.is_some())
+    {
+        return Err(Failure::new(
+            "-reuse needs -for, and cannot be combined with further rights, -accessor, -secret or -expires-ttl",
+        ));
+    }
+    if grant.is_none() && !has_links {
         return Err(Failure::new(
             "Cannot create a token without specifying -policy-name, -policy-id, -role-name, -role-id, -service-identity, -node-identity, or -templated-policy at least once",
         ));
@@ -183,16 +195,36 @@ pub async fn create(client: Client, arguments: Create) -> Outcome {
     set_fields(&mut body, &[("ExpirationTTL", expires_ttl.map(duration_text))]);
     append(&mut body, lists);
     match grant {
-        Some(grant) => create_for_program(&client, &grant, body, &format).await,
+        Some(grant) => create_for_program(&client, &grant, body, reuse, &format).await,
         None => requests::create(&client, Kind::Token, &body, &format).await,
     }
 }
 
 /// Creates and prints a token, and says where it goes.
-async fn create_for_program(client: &Client, grant: &Grant, body: Value, format: &Format) -> Outcome {
-    let response = grant.create(client, body).await?;
-    format.print(Kind::Token, &response)?;
-    let token: Value = response.read().context("Error reading the token")?;
+async fn create_for_program(
+    client: &Client,
+    grant: &Grant,
+    body: Value,
+    reuses: bool,
+    format: &Format,
+) -> Outcome {
+    let earlier = match reuses {
+        true => grant.find(client, body["Description"].as_str(), body["Local"] == true).await?,
+        false => None,
+    };
+    let is_new = earlier.is_none();
+    let response = match earlier {
+        Some(response) => response,
+        None => grant.create(client, body).await?,
+    };
+    let mut token: Map<String, Value> = response.read().context("Error reading the token")?;
+    if reuses && format.is_json() {
+        token.insert("Changed".into(), is_new.into());
+        print_serialized(&token)?;
+    } else {
+        format.print(Kind::Token, &response)?;
+    }
+    let token = Value::Object(token);
     print_note(&grant.place(&value_text(&token["SecretID"])), format)?;
     if !grant.is_all_powerful() {
         return Ok(());

@@ -1,22 +1,32 @@
 //! `lictor invite`: creates, lists and revokes the invitations with which hosts join.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::Args;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
-    client::{Client, Request, if_found},
+    client::{Client, Request, Response, if_found},
     failure::{Failure, Outcome, ResultExt},
-    output::{OutputFormat, count, print, table, value_text},
+    flags::{check_output, parse_duration},
+    output::{OutputFormat, count, print, print_error, print_serialized, table, value_text},
 };
+use lictor_admission::InvitationLine;
+use lictor_io::{atomic_file, clock};
 
 #[derive(Args)]
 pub struct Invite {
     /// invite servers instead of client agents
     #[arg(long)]
     server: bool,
+    /// invite client agents, and fail if the datacenter does not exist
+    #[arg(long, conflicts_with = "server")]
+    client: bool,
     /// invite into this datacenter; for a new one, invite its first server
     #[arg(long, value_name = "NAME")]
     datacenter: Option<String>,
@@ -35,6 +45,9 @@ pub struct Invite {
     /// DNS name of the servers, so that the invitation outlasts their addresses; needs 0.3.0 on the servers and the new hosts
     #[arg(long, value_name = "NAME")]
     dns_name: Option<String>,
+    /// keep the invitation in this file instead of printing it; one that is there stays if it fits, and is revoked otherwise
+    #[arg(long = "output", value_name = "FILE", conflicts_with_all = ["list", "revoke"])]
+    file: Option<PathBuf>,
     /// list the invitations that can be used
     #[arg(long, conflicts_with = "revoke")]
     list: bool,
@@ -45,7 +58,7 @@ pub struct Invite {
     output: OutputFormat,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Invitation {
     #[serde(rename = "ID")]
@@ -57,9 +70,30 @@ struct Invitation {
     services: Vec<String>,
     #[serde(default)]
     ephemeral: bool,
-    #[serde(default)]
+    #[serde(default, skip_serializing)]
+    servers_removed: bool,
+    #[serde(default, skip_serializing)]
     invitation: String,
 }
+
+/// The invitation that the flags ask for.
+struct Terms {
+    role: &'static str,
+    datacenter: String,
+    services: Vec<String>,
+}
+
+/// The result of `-output`. It has no secret.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Kept {
+    changed: bool,
+    #[serde(flatten)]
+    invitation: Invitation,
+}
+
+const CREATING: &str = "Error creating the invitation";
+const LISTING: &str = "Error listing the invitations";
 
 /// Returns the names of all datacenters, with that of the agent first.
 pub async fn datacenters(client: &Client) -> Result<Vec<String>, Failure> {
@@ -70,29 +104,59 @@ pub async fn invite(client: Client, flags: Invite) -> Outcome {
     if flags.list {
         return list(&client, &flags.output).await;
     }
-    if let Some(id) = flags.revoke {
+    if let Some(id) = &flags.revoke {
         let id: uuid::Uuid =
             id.parse().map_err(|_| Failure::new("-revoke: expected an ID from `lictor invite -list`"))?;
-        client
-            .ok(Request::delete(format!("/v1/acl/invitation/{id}")))
-            .await
-            .context("Error revoking the invitation")?;
+        revoke(&client, &id.to_string()).await?;
         return print(format_args!("Revoked the invitation {id}. Hosts that have used it stay."));
     }
-    let known = datacenters(&client).await?;
-    let datacenter =
-        flags.datacenter.map(|name| name.to_lowercase()).or(known.first().cloned()).unwrap_or_default();
+    let terms = choose_terms(&flags, &datacenters(&client).await?)?;
+    let Some(path) = &flags.file else {
+        let response = create(&client, &flags, &terms).await?;
+        return response.print(&flags.output, CREATING, |created: Invitation| print(describe(&created)));
+    };
+    let kept = keep_in_file(&client, &flags, &terms, path).await?;
+    if flags.output.is_json() {
+        return print_serialized(&kept);
+    }
+    print(format_args!(
+        "{} {}. It invites {}, until {}.",
+        if kept.changed { "Wrote" } else { "Kept" },
+        path.display(),
+        describe_hosts(&kept.invitation),
+        kept.invitation.expiration_time
+    ))
+}
+
+/// `known` has the names of all datacenters, with that of the agent first.
+fn choose_terms(flags: &Invite, known: &[String]) -> Result<Terms, Failure> {
+    let own = known.first().cloned().unwrap_or_default();
+    let datacenter = flags.datacenter.as_ref().map_or(own.clone(), |name| name.to_lowercase());
     let role = match (known.contains(&datacenter), flags.server) {
+        (false, _) if flags.client => {
+            let known = known.join(", ");
+            return Err(Failure::new(format!(
+                "-datacenter: found {datacenter:?}; with -client, expected one of {known}"
+            )));
+        }
         (false, _) => "datacenter",
         (true, true) => "server",
         (true, false) => "client",
     };
-    let services = service_names(&flags.services);
+    if role == "client" && datacenter != own && !flags.client && !flags.ephemeral {
+        print_error(format_args!(
+            "Warning: {datacenter} exists already, so this invites client agents. In a script, add -client or -server."
+        ));
+    }
+    Ok(Terms { role, datacenter, services: service_names(&flags.services) })
+}
+
+async fn create(client: &Client, flags: &Invite, terms: &Terms) -> Result<Response, Failure> {
+    let Terms { role, datacenter, services } = terms;
     let mut body = json!({"Role": role, "Datacenter": datacenter, "Uses": flags.uses, "TTL": flags.ttl, "Services": services});
-    let what = "Error creating the invitation";
     if flags.ephemeral {
         // A leader of 0.1.0 would never remove these hosts. It returns 404 for this route.
-        let probe = Request::get("/v1/acl/hosts").with("dc", &datacenter);
+        let probe = Request::get("/v1/acl/hosts").with("dc", datacenter);
         if matches!(if_found(client.ok(probe).await), Ok(None)) {
             return Err(Failure::new("-ephemeral needs lictor 0.2.0 on this agent and on the servers"));
         }
@@ -102,8 +166,59 @@ pub async fn invite(client: Client, flags: Invite) -> Outcome {
     if let Some(name) = &flags.dns_name {
         request = request.with("dns-name", name);
     }
-    let response = client.ok(request).await.context(what)?;
-    response.print(&flags.output, what, |created: Invitation| print(describe(&created)))
+    client.ok(request).await.context(CREATING)
+}
+
+async fn revoke(client: &Client, id: &str) -> Outcome {
+    let request = Request::delete(format!("/v1/acl/invitation/{id}"));
+    client.ok(request).await.context("Error revoking the invitation").map(drop)
+}
+
+/// Makes sure that a file has a usable invitation with these terms, and that its former one cannot be used besides.
+async fn keep_in_file(client: &Client, flags: &Invite, terms: &Terms, path: &Path) -> Result<Kept, Failure> {
+    let ttl = parse_duration(&flags.ttl).context("-ttl")?;
+    let path = check_output(path).context("-output")?;
+    let stored = atomic_file::read(&path).context("-output")?.unwrap_or_default();
+    let mut former = None;
+    if !stored.trim_ascii().is_empty() {
+        let line = String::from_utf8_lossy(&stored).parse::<InvitationLine>();
+        let line = line.context(&format!("-output: {} is not replaced", path.display()))?;
+        let id = lictor_catalog::Invitation::id_of(line.secret).to_string();
+        let open: Vec<Invitation> = read_open(client).await?.read().context(LISTING)?;
+        former = open.into_iter().find(|open| open.id == id);
+        let fits = |open: &mut Invitation| {
+            open.has(terms)
+                && open.lasts(ttl)
+                && open.ephemeral == flags.ephemeral
+                && line.dns_name == flags.dns_name
+        };
+        if let Some(invitation) = former.take_if(fits) {
+            return Ok(Kept { changed: false, invitation });
+        }
+    }
+
+    let invitation: Invitation = create(client, flags, terms).await?.read().context(CREATING)?;
+    if let Some(former) = former {
+        revoke(client, &former.id).await?;
+    }
+    if let Err(error) = atomic_file::write(&path, format!("{}\n", invitation.invitation).as_bytes()) {
+        revoke(client, &invitation.id).await?;
+        return Err(error).context("-output");
+    }
+    Ok(Kept { changed: true, invitation })
+}
+
+impl Invitation {
+    fn has(&self, terms: &Terms) -> bool {
+        let has_services = BTreeSet::from_iter(&self.services) == BTreeSet::from_iter(&terms.services);
+        self.role == terms.role && self.datacenter == terms.datacenter && has_services
+    }
+
+    /// Returns whether a host can use this for at least half of `ttl`, so that a script has time to hand it out.
+    fn lasts(&self, ttl: Duration) -> bool {
+        let end = chrono::DateTime::parse_from_rfc3339(&self.expiration_time);
+        !self.servers_removed && end.is_ok_and(|end| end >= clock::utc() + ttl / 2)
+    }
 }
 
 /// Splits the value of `-services` into names in lower case, without duplicates.
@@ -122,26 +237,35 @@ pub fn allowed_services(names: &[String]) -> String {
     }
 }
 
-fn describe(created: &Invitation) -> String {
-    let Invitation { id, role, datacenter, uses, expiration_time, services, ephemeral, invitation } = created;
-    let hosts = match &**role {
+fn describe_hosts(invitation: &Invitation) -> String {
+    let Invitation { role, datacenter, uses, ephemeral, .. } = invitation;
+    match &**role {
         "datacenter" => format!("the first server of the new datacenter {datacenter}"),
         "server" => format!("{} of {datacenter}", count(*uses, "server")),
         _ if *ephemeral => format!("{} of {datacenter}", count(*uses, "ephemeral client agent")),
         _ => format!("{} of {datacenter}", count(*uses, "client agent")),
-    };
+    }
+}
+
+fn describe(created: &Invitation) -> String {
+    let Invitation { id, expiration_time, services, invitation, .. } = created;
+    let hosts = describe_hosts(created);
     let services = allowed_services(services);
     format!(
         "This invites {hosts}, until {expiration_time}.\nEach host may register {services}.\nRun this there, and keep it secret:\n\n  sudo lictor init {invitation}\n\nOther users of a host can read arguments. To avoid that, run `sudo lictor init -`, and paste the line.\n`lictor invite -revoke {id}` ends it."
     )
 }
 
-async fn list(client: &Client, output: &OutputFormat) -> Outcome {
-    let what = "Error listing the invitations";
-    let replication: Value = client.read(Request::get("/v1/acl/replication")).await.context(what)?;
+/// Reads the invitations that can be used. Only the primary datacenter has them.
+async fn read_open(client: &Client) -> Result<Response, Failure> {
+    let replication: Value = client.read(Request::get("/v1/acl/replication")).await.context(LISTING)?;
     let request =
         Request::get("/v1/acl/invitations").with("dc", value_text(&replication["SourceDatacenter"]));
-    client.ok(request).await.context(what)?.print(output, what, |all: Vec<Invitation>| {
+    client.ok(request).await.context(LISTING)
+}
+
+async fn list(client: &Client, output: &OutputFormat) -> Outcome {
+    read_open(client).await?.print(output, LISTING, |all: Vec<Invitation>| {
         let line = |it: &Invitation| {
             let Invitation { id, role, datacenter, uses, expiration_time, services, .. } = it;
             let role = if it.ephemeral { "ephemeral" } else { role };
