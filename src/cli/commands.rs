@@ -59,7 +59,7 @@ pub enum Command {
     /// Shows the DNS response to a name, and why each instance is in it or not
     #[command(after_help = "Example: lictor explain web.service.consul SRV")]
     Explain(WithAgent<explain::Explain>),
-    /// Marks a failed member as left, which removes it from the catalog
+    /// Takes another, failed host out of the catalog; it can return
     #[command(after_help = "Example: lictor force-leave -prune oak")]
     ForceLeave(WithAgent<members::ForceLeave>),
     /// Configures gRPC clients, so that they follow the healthy instances of a service without a proxy
@@ -93,7 +93,7 @@ pub enum Command {
     /// Reads and writes the key-value store
     #[command(subcommand)]
     Kv(Kv),
-    /// Makes the agent leave its cluster and stop
+    /// Makes the agent of this host leave and stop; it keeps its files, and can return
     Leave(WithAgent<()>),
     /// Runs a program while holding a lock
     #[command(after_help = "Example: lictor lock -n 2 jobs/backup ./backup.sh")]
@@ -125,11 +125,11 @@ pub enum Command {
     #[command(after_help = "Example: lictor prometheus -output /etc/prometheus/prometheus.yml")]
     Prometheus(WithAgent<prometheus::Prometheus>),
     /// Makes the agent read its configuration again
-    Reload(WithAgent<()>),
-    /// Removes a host or a datacenter, and ends its tokens and certificates
+    Reload(WithAgent<OutputFormat>),
+    /// Removes another host or a datacenter for good, and revokes its tokens and certificates
     #[command(after_help = "Example: lictor remove ash")]
     Remove(WithAgent<remove::Remove>),
-    /// Undoes lictor init: leaves the datacenter, and removes the unit, the secrets and the data of this host
+    /// Removes this host for good: undoes lictor init, and deletes its unit, its secrets and its data
     #[command(after_help = "Example: lictor reset -yes")]
     Reset(init::reset::Reset),
     /// Replaces all secrets after a stolen server or a leaked backup

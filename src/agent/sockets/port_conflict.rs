@@ -39,6 +39,20 @@ pub fn explain(error: &io::Error, protocol: &str, addr: SocketAddr) -> String {
     }
 }
 
+/// Returns which other program would keep an agent from listening at `addr`, and what to do. A running agent and the
+/// sockets that systemd holds for it do not count.
+pub fn predict(addr: SocketAddr) -> Option<String> {
+    holders("TCP", addr).into_iter().find_map(|holder| {
+        let name = match &holder.process {
+            Some((_, name)) => name,
+            None if holder.user == "systemd-resolve" => &holder.user,
+            None => return None,
+        };
+        let is_own = holder.user == "lictor" || name.starts_with("lictor") || name == "systemd";
+        (!is_own).then(|| format!("{addr} conflicts with a socket of {holder}; {}", advice(name)))
+    })
+}
+
 /// Returns the processes whose sockets conflict with one at `addr`.
 pub fn holders(protocol: &str, addr: SocketAddr) -> Vec<Holder> {
     let proc = Path::new("/proc");

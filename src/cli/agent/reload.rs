@@ -1,23 +1,43 @@
 //! `lictor reload`: makes an agent reload its configuration, like SIGHUP.
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
     client::{Client, Request},
     failure::{Outcome, ResultExt},
-    output::{print, print_error},
+    output::{OutputFormat, print, print_error, print_serialized},
 };
 
-pub async fn reload(client: Client, (): ()) -> Outcome {
-    let request = Request::put("/v1/agent/reload").with("warnings", "");
+/// The response of the agent, and the output of `-format json`.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Reloaded {
+    #[serde(default)]
+    changed: bool,
+    changed_files: Vec<String>,
+    warnings: Vec<String>,
+}
+
+pub async fn reload(client: Client, output: OutputFormat) -> Outcome {
+    let request = Request::put("/v1/agent/reload").with("warnings", "").with("changes", "");
     let response = client.ok(request).await.context("Error reloading")?;
-    // Released agents and Consul send no body.
-    for warning in response.read::<Vec<String>>().unwrap_or_default() {
-        print_error(format_args!("Warning: {warning}"));
-    }
+    let mut reloaded = match response.read::<Reloaded>() {
+        Ok(reloaded) => Reloaded { changed: !reloaded.changed_files.is_empty(), ..reloaded },
+        // An agent of 0.2.0 sends only the warnings, and Consul sends no body.
+        Err(_) => Reloaded {
+            changed: true,
+            changed_files: Vec::new(),
+            warnings: response.read().unwrap_or_default(),
+        },
+    };
     // A token with the right to reload an agent may lack the right to read it.
     let agent = client.agent_info().await.unwrap_or_default();
-    blocked_registrations(&agent).iter().for_each(print_error);
+    reloaded.warnings.extend(blocked_registrations(&agent));
+    if output.is_json() {
+        return print_serialized(&reloaded);
+    }
+    reloaded.warnings.iter().for_each(|warning| print_error(format_args!("Warning: {warning}")));
     print("Configuration reload triggered")
 }
 
@@ -25,7 +45,7 @@ pub async fn reload(client: Client, (): ()) -> Outcome {
 fn blocked_registrations(agent: &Value) -> Vec<String> {
     let blocked = agent["Stats"]["blocked_registrations"].as_object();
     let warning = |(registration, reason): (&String, &Value)| {
-        format!("Warning: blocked by access control: {registration}: {}", reason.as_str().unwrap_or_default())
+        format!("blocked by access control: {registration}: {}", reason.as_str().unwrap_or_default())
     };
     blocked.into_iter().flatten().map(warning).collect()
 }
@@ -40,7 +60,7 @@ mod tests {
             serde_json::json!({"Stats":{"blocked_registrations":{"service web":"acl.tokens.default: no"}}});
         assert_eq!(
             blocked_registrations(&agent),
-            ["Warning: blocked by access control: service web: acl.tokens.default: no"]
+            ["blocked by access control: service web: acl.tokens.default: no"]
         );
         assert!(blocked_registrations(&Value::Null).is_empty());
     }

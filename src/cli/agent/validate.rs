@@ -4,6 +4,7 @@ use std::{fs, os::unix::fs::MetadataExt};
 
 use clap::Args;
 use rustix::process::geteuid;
+use serde::Serialize;
 
 use crate::{
     failure::{Failure, Outcome},
@@ -12,8 +13,9 @@ use crate::{
         layout::{Layout, SYSTEM_CONFIG},
         user::{self, User},
     },
-    output::{print, print_error},
+    output::{OutputFormat, print, print_error, print_serialized},
 };
+use lictor_agent::sockets::port_conflict;
 use lictor_config::{Config, Flags, Format, load};
 use lictor_dns::{ZoneFiles, ZoneLoadEvent};
 use lictor_io::net::tls::Loaded;
@@ -32,18 +34,41 @@ pub struct Validate {
     /// print nothing if the configuration is valid
     #[arg(long)]
     quiet: bool,
+    #[command(flatten)]
+    output: OutputFormat,
     /// configuration to check; all paths form one configuration (default: that of `lictor init`)
     #[arg(value_name = "FILE or DIRECTORY")]
     paths: Vec<String>,
 }
 
-pub fn validate(arguments: Validate) -> Outcome {
-    let code = if arguments.for_unit { 2 } else { 1 };
-    check(arguments).map_err(|failure| Failure { code, ..failure })
+/// The output of `-format json`.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Verdict<'a> {
+    valid: bool,
+    errors: Vec<&'a str>,
+    warnings: Vec<String>,
 }
 
-fn check(arguments: Validate) -> Outcome {
-    let Validate { config_format, ignore_security_key, for_unit, quiet, mut paths } = arguments;
+const FAILED: &str = "Config validation failed: ";
+
+pub fn validate(arguments: Validate) -> Outcome {
+    let code = if arguments.for_unit { 2 } else { 1 };
+    let mut warnings = Vec::new();
+    let outcome = check(&arguments, &mut warnings);
+    if arguments.output.is_json() {
+        let errors = outcome.as_ref().err().map_or("", |failure| failure.text.trim_start_matches(FAILED));
+        print_serialized(&Verdict { valid: outcome.is_ok(), errors: errors.lines().collect(), warnings })?;
+        return outcome.map_err(|_| Failure::silent(code));
+    }
+    warnings.iter().for_each(|warning| print_error(format_args!("Warning: {warning}")));
+    outcome.map_err(|failure| Failure { code, ..failure })?;
+    if arguments.quiet { Ok(()) } else { print("Configuration is valid!") }
+}
+
+fn check(arguments: &Validate, warnings: &mut Vec<String>) -> Outcome {
+    let Validate { config_format, ignore_security_key, for_unit, .. } = arguments;
+    let mut paths = arguments.paths.clone();
     if paths.is_empty() {
         paths.extend(Layout::find().map(|(layout, _)| layout.config.display().to_string()));
     }
@@ -51,9 +76,14 @@ fn check(arguments: Validate) -> Outcome {
         return Err(Failure::new("Must specify at least one config file or directory"));
     }
     let format = config_format.as_deref().map(Format::parse).transpose().map_err(Failure::new)?;
-    let mut flags =
-        Flags { paths, format, ignored_security: ignore_security_key, validate: true, ..Flags::default() };
-    let failed = |reason: String| Failure::new(format!("Config validation failed: {reason}"));
+    let mut flags = Flags {
+        paths,
+        format,
+        ignored_security: ignore_security_key.clone(),
+        validate: true,
+        ..Flags::default()
+    };
+    let failed = |reason: String| Failure::new(format!("{FAILED}{reason}"));
     let mut config = load(&flags);
     if config.is_err()
         && let Some(joined) = at_start::load_before_join(&flags).as_ref().and_then(at_start::joined_directory)
@@ -62,10 +92,16 @@ fn check(arguments: Validate) -> Outcome {
         config = load(&flags);
     }
     let config = config.map_err(|errors| failed(errors.to_string()))?;
-    config.warnings.iter().for_each(|warning| print_error(format_args!("Warning: {warning}")));
-    check_zones(&config, true)?;
+    warnings.extend(config.warnings.iter().cloned());
+    check_zones(&config, warnings)?;
+    // Other files may be meant for another host, or for the time after Consul has stopped. A reload opens no port.
+    let is_own = is_of_unit(&flags) && config.agent.reloadable.tls.auto_encrypt.is_invited;
+    match find_port_conflict(&config, is_own) {
+        Some(conflict) if is_own && !for_unit => return Err(failed(conflict)),
+        conflict => warnings.extend(conflict),
+    }
     let has_certificates = match Loaded::load(&config.agent.reloadable.tls) {
-        Err(error) if for_unit => return Err(failed(error)),
+        Err(error) if *for_unit => return Err(failed(error)),
         loaded => loaded.is_ok(),
     };
     if let Some(user) = agents_user(&flags, &config) {
@@ -73,14 +109,28 @@ fn check(arguments: Validate) -> Outcome {
             failed(format!("the agent runs as the user {}, which cannot read a file:\n{reason}", user::NAME))
         })?;
     }
-    if quiet { Ok(()) } else { print("Configuration is valid!") }
+    Ok(())
+}
+
+/// Returns why the agent could not open a port on this host. Only for the host's own agent are other ports than 53 checked.
+fn find_port_conflict(config: &Config, is_own: bool) -> Option<String> {
+    let agent = &config.agent;
+    let all =
+        [&agent.dns_addrs, &agent.dns_tls_addrs, &agent.http_addrs, &agent.https_addrs].into_iter().flatten();
+    let conflict = all
+        .filter(|address| is_own || address.port() == 53)
+        .find_map(|address| port_conflict::predict(*address))?;
+    Some(format!("the agent will not start on this host, because {conflict}"))
+}
+
+fn is_of_unit(flags: &Flags) -> bool {
+    flags.paths.iter().all(|path| fs::canonicalize(path).is_ok_and(|path| path.starts_with(SYSTEM_CONFIG)))
 }
 
 /// Returns the user of the unit, if root checks the files of that unit. An agent whose data belongs to another user does
 /// not run as that one.
 fn agents_user(flags: &Flags, config: &Config) -> Option<User> {
-    let is_of_unit = |path: &String| fs::canonicalize(path).is_ok_and(|path| path.starts_with(SYSTEM_CONFIG));
-    let user = User::find().filter(|_| geteuid().is_root() && flags.paths.iter().all(is_of_unit))?;
+    let user = User::find().filter(|_| geteuid().is_root() && is_of_unit(flags))?;
     let owner = config.data_dir.as_ref().and_then(|path| Some(fs::metadata(path).ok()?.uid()));
     owner.is_none_or(|owner| owner == user.id).then_some(user)
 }
@@ -89,19 +139,18 @@ fn agents_user(flags: &Flags, config: &Config) -> Option<User> {
 fn check_as(user: User, flags: &Flags, has_certificates: bool) -> Result<(), String> {
     user.enter().map_err(|error| format!("cannot change to that user: {error}"))?;
     let config = load(flags).map_err(|errors| errors.to_string())?;
-    check_zones(&config, false).map_err(|failure| failure.text)?;
+    check_zones(&config, &mut Vec::new()).map_err(|failure| failure.text)?;
     if has_certificates { Loaded::load(&config.agent.reloadable.tls).map(drop) } else { Ok(()) }
 }
 
 /// Reports errors in zone files. An agent would start without these zones.
-fn check_zones(config: &Config, shows_warnings: bool) -> Outcome {
+fn check_zones(config: &Config, warnings: &mut Vec<String>) -> Outcome {
     let dns = &config.agent.reloadable.dns;
     let mut files = ZoneFiles::default();
     files.configure(dns);
     let reports = files.read(&dns.zones, &dns.domains(), true);
-    let warnings =
-        reports.iter().filter(|report| shows_warnings && matches!(report, ZoneLoadEvent::Warning(_)));
-    warnings.for_each(|warning| print_error(format_args!("Warning: {warning}")));
+    let of_zones = reports.iter().filter(|report| matches!(report, ZoneLoadEvent::Warning(_)));
+    warnings.extend(of_zones.map(ToString::to_string));
     let faults = reports.iter().filter(|report| report.is_fault()).map(ToString::to_string);
     let faults: Vec<String> = faults.collect();
     if faults.is_empty() { Ok(()) } else { Err(Failure::new(faults.join("\n"))) }
