@@ -27,6 +27,20 @@ pub struct ManPages {
     directory: Option<PathBuf>,
 }
 
+/// The commands of the top level, by task.
+const TASKS: [(&str, &[&str]); 10] = [
+    ("Start here", &["init", "invite", "status", "explain", "reload"]),
+    ("Services and DNS", &["services", "catalog", "maint", "dns", "config", "grpc"]),
+    ("See what happens", &["ui", "events", "monitor", "info", "rtt", "prometheus"]),
+    ("Agents and servers", &["agent", "validate", "members", "hosts", "join", "operator"]),
+    ("Take a host out", &["leave", "force-leave", "remove", "reset"]),
+    ("Backups and migration", &["snapshot", "import"]),
+    ("Security", &["acl", "login", "logout", "rotate", "tls", "keygen", "keyring"]),
+    ("Service mesh", &["connect", "intention"]),
+    ("Keys and coordination", &["kv", "lock", "watch", "event"]),
+    ("This program", &["version", "completions", "man"]),
+];
+
 /// Returns the name of a command with its groups, such as `kv get`.
 pub fn full_name(command: &Command) -> String {
     let name = command.get_bin_name().unwrap_or_default();
@@ -43,12 +57,16 @@ pub fn group_help(group: &Command) -> String {
     let about = |command: &Command| command.get_about().map_or(String::new(), ToString::to_string);
     let row = |command| format!("    {}\t{}", full_name(command), about(command));
     let lines = table(&group.get_subcommands().map(row).collect::<Vec<_>>());
-    match full_name(group).as_str() {
-        "" => format!(
-            "Usage: lictor [--version] [--help] <command> [<args>]\n\nAvailable commands are:\n{lines}"
-        ),
-        name => format!("Usage: lictor {name} <subcommand> [options] [args]\n\nSubcommands:\n{lines}"),
+    let name = full_name(group);
+    if !name.is_empty() {
+        return format!("Usage: lictor {name} <subcommand> [options] [args]\n\nSubcommands:\n{lines}");
     }
+    let mut parts = vec!["Usage: lictor [--version] [--help] <command> [<args>]".to_string()];
+    for (task, names) in TASKS {
+        let line_of = |name: &&str| lines.lines().find(|line| line.split_whitespace().next() == Some(name));
+        parts.push(format!("{task}:\n{}", Vec::from_iter(names.iter().filter_map(line_of)).join("\n")));
+    }
+    parts.join("\n\n")
 }
 
 /// Formats the help of a command.
@@ -111,4 +129,22 @@ pub fn man_pages(arguments: ManPages, command_line: Command) -> Outcome {
         written.context(&format!("Error writing {}", file.display()))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::command_line;
+
+    #[test]
+    fn help_lists_each_command_once_and_begins_with_those_of_a_newcomer() {
+        let root = command_line();
+        let help = super::group_help(&root);
+        let mut listed =
+            Vec::from_iter(help.lines().filter_map(|line| line.strip_prefix("    ")?.split(' ').next()));
+        assert_eq!(listed[..5], ["init", "invite", "status", "explain", "reload"]);
+        let mut all = Vec::from_iter(root.get_subcommands().map(clap::Command::get_name));
+        all.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(listed, all);
+    }
 }

@@ -24,7 +24,8 @@ struct Help {
 
 #[test]
 fn page_has_all_commands() {
-    let groups = read_help("lictor").lists.remove(0).1;
+    let mut groups = Vec::from_iter(read_help("lictor").lists.into_iter().flat_map(|(_, rows)| rows));
+    groups.sort();
     let (mut overview, mut commands) = (Vec::new(), Vec::new());
     for [name, about] in groups {
         let start = commands.len();
