@@ -8,9 +8,12 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::external::{self, HostFlags};
+use super::{
+    external::{self, HostFlags},
+    near_names,
+};
 use crate::{
-    client::{Client, Request},
+    client::{Client, ClientError, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::parse_duration,
     output::{print, value_text},
@@ -112,7 +115,15 @@ pub async fn maint(client: Client, arguments: Maint) -> Outcome {
     if enable {
         request = request.with("reason", reason);
     }
-    client.ok(request).await.context(&format!("Error {doing} {what} maintenance"))?;
+    if let Err(error) = client.ok(request).await {
+        let mut lines = vec![format!("Error {doing} {what} maintenance: {error}")];
+        if matches!(error, ClientError::Status(404, _)) && !service.is_empty() {
+            lines.extend(
+                near_names::locate(&client, &value_text(&agent["Config"]["NodeName"]), &service).await,
+            );
+        }
+        return Err(Failure::new(lines.join("\n")));
+    }
     if let Some(reason) = failing {
         return Err(Failure::new(format!("Maintenance mode has ended after the timeout, although {reason}")));
     }

@@ -3,5 +3,6 @@
 mod external;
 pub mod list;
 pub mod maint;
+pub mod near_names;
 pub mod services;
 pub mod watch;

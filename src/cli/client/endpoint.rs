@@ -27,7 +27,13 @@ pub fn token(
     let read = |path: String| {
         let failed = |error| format!("Error loading token file {path} : open {path}: {}", reason(&error));
         let text = fs::File::open(&path).and_then(|mut file| read_small_text(&mut file));
-        text.map(|token| token.trim().to_string()).map_err(failed)
+        let token = text.map_err(failed)?.trim().to_string();
+        if token.is_empty() {
+            print_error(format_args!(
+                "Warning: the token file {path} is empty, so this command has no token; expected one line with the SecretID of a token."
+            ));
+        }
+        Ok(token)
     };
     match (file_flag, token_flag) {
         (Some(path), _) => read(path).map(Some),

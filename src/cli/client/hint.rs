@@ -1,12 +1,13 @@
 //! Explains why a command had another token than its user probably meant. The hint follows the output of the command, and
 //! only if the agent has refused or hidden something.
 
-use std::{cell::Cell, path::Path};
+use std::{cell::Cell, os::unix::process::parent_id, path::Path};
 
 use crate::{
     failure::{Failure, Outcome},
     output::print_error,
 };
+use lictor_io::host;
 
 /// The hint of one command.
 #[derive(Default)]
@@ -21,10 +22,8 @@ const OUTDATED: &str = "This command has used keys/admin.token. If `lictor rotat
 pub enum TokenOrigin<'a> {
     /// From a flag or the environment.
     User(&'a str),
-    /// The command uses the token of the host. `is_sudo` says whether sudo has started the command.
-    Host {
-        is_sudo: bool,
-    },
+    /// The command uses the token of the host.
+    Host,
     /// The command has no token, because the user may not read the token of the host.
     Hidden,
     None,
@@ -36,13 +35,13 @@ impl Hint {
             TokenOrigin::User(token) if Path::new(token).is_file() || token.starts_with('/') => Some(
                 "The token looks like the name of a file. Use -token-file or CONSUL_HTTP_TOKEN_FILE for that.",
             ),
-            TokenOrigin::Host { is_sudo: true } => Some(
+            TokenOrigin::Host if has_sudo_dropped_token() => Some(
                 "sudo does not pass CONSUL_HTTP_TOKEN on. To use yours, run this without sudo, or with `sudo --preserve-env=CONSUL_HTTP_TOKEN`.",
             ),
             TokenOrigin::Hidden => Some(
                 "This command had no token, because only root can read that of this host. Run it with sudo, or pass -token-file.",
             ),
-            TokenOrigin::User(_) | TokenOrigin::Host { is_sudo: false } | TokenOrigin::None => None,
+            TokenOrigin::User(_) | TokenOrigin::Host | TokenOrigin::None => None,
         };
         Hint { text: Cell::new(text), ..Hint::default() }
     }
@@ -78,4 +77,21 @@ impl Hint {
             }
         }
     }
+}
+
+/// Returns whether sudo has started this command, and had a token in its own environment.
+fn has_sudo_dropped_token() -> bool {
+    /// A shell or a script may run between sudo and this command.
+    const GENERATIONS: usize = 4;
+    let parent_of = |process: &u32| {
+        let status = host::system_file(&format!("/proc/{process}/status"));
+        status.lines().find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok())
+    };
+    let has_token = |process: u32| {
+        let environment = host::system_file(&format!("/proc/{process}/environ"));
+        let mut variables = environment.split('\0').filter_map(|variable| variable.split_once('='));
+        variables.any(|(name, value)| name.starts_with("CONSUL_HTTP_TOKEN") && !value.is_empty())
+    };
+    host::variable("SUDO_USER").is_some()
+        && std::iter::successors(Some(parent_id()), parent_of).take(GENERATIONS).any(has_token)
 }

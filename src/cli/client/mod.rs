@@ -292,9 +292,7 @@ impl Client {
             client.advice = "start it with `systemctl start lictor`, or with `lictor agent -config-dir=…`";
         }
         let origin = match &client.token {
-            Some(_) if client.has_host_token => {
-                TokenOrigin::Host { is_sudo: host::variable("SUDO_USER").is_some() }
-            }
+            Some(_) if client.has_host_token => TokenOrigin::Host,
             Some(_) => TokenOrigin::User(client.token()),
             None if hidden.is_some() => TokenOrigin::Hidden,
             None => TokenOrigin::None,

@@ -33,6 +33,11 @@ pub fn exchange_token(
         "/v1/agent/connect/ca/leaf/" | "/v1/agent/connect/intentions/" => *name == *rest,
         _ => false,
     };
+    if !is_needed && route.path == "/v1/agent/service/" && rest == format!("{id}-sidecar-proxy") {
+        return refused(format!(
+            "the instance {id:?} has no sidecar; add connect {{ sidecar_service {{}} }} to its definition, and run `sudo lictor reload`"
+        ));
+    }
     if !is_needed || method != Method::GET {
         return refused(format!("this token is only for the sidecar_service of the instance {id:?}"));
     }

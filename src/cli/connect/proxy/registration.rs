@@ -88,7 +88,9 @@ pub fn only_match<T>(lookup: &Lookup, mut found: Vec<(String, T)>) -> Result<(St
     Err(Failure::new(match (lookup, found.len()) {
         (_, 1) => return Ok(found.remove(0)),
         (Lookup::Proxy(id), _) => format!("No proxy registered with the ID {id}"),
-        (Lookup::SidecarFor(id), 0) => format!("No sidecar proxy registered for {id}"),
+        (Lookup::SidecarFor(id), 0) => format!(
+            "No sidecar proxy registered for {id}; expected the ID of an instance of this agent that has connect {{ sidecar_service {{}} }}"
+        ),
         (Lookup::SidecarFor(id), _) => {
             let ids = found.iter().map(|(id, _)| &**id).collect::<Vec<_>>().join(", ");
             format!("More than one sidecar proxy registered for {id}; use -proxy-id with one of: {ids}")
