@@ -63,7 +63,7 @@ fn files() -> &'static Path {
     FILES.get_or_init(|| release_folder().unwrap_or_else(pack))
 }
 
-fn file(suffix: &str) -> PathBuf {
+pub fn file(suffix: &str) -> PathBuf {
     files().join(release_name(ARCHITECTURE, suffix))
 }
 

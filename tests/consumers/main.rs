@@ -3,11 +3,19 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+#[allow(dead_code, reason = "tests/faults uses other parts")]
+#[path = "../faults/containers/engine.rs"]
+mod engine;
+#[allow(dead_code, reason = "tests/faults uses other parts")]
+#[path = "../faults/network.rs"]
+mod network;
+
 mod certificates;
 mod check_certificates;
 mod clients;
 mod company_dns;
 mod compare;
+mod compose;
 mod consul;
 mod consul_dir;
 mod consul_follow;

@@ -6,6 +6,10 @@ pub enum Kind {
     Static,
     /// The same, with a dnsmasq that the host does not ask.
     Dnsmasq,
+    /// Like `Static`, with what Ansible needs.
+    Ssh,
+    /// Like `Static`. cloud-init reads its user data only from the disk.
+    CloudInit,
     Resolved,
     ResolvedWithoutStub,
     Dhclient,
@@ -25,6 +29,7 @@ echo 'nobody ALL=(ALL) NOPASSWD: ALL' >etc/sudoers.d/test
 echo \"127.0.0.1 localhost $(cat etc/hostname)\" >etc/hosts";
 const NETWORKD: &str = "systemctl -q --root=. enable systemd-networkd
 printf '[Match]\\nName=eth0\\n[Network]\\n' >etc/systemd/network/eth0.network";
+const CLOUD_INIT: &str = "printf 'datasource_list: [NoCloud]\\nnetwork: {config: disabled}\\ngrowpart: {mode: false}\\nresize_rootfs: false\\nlocale: false\\n' >etc/cloud/cloud.cfg.d/99.cfg";
 const DHCP: &str = "echo DHCP=ipv4 >>etc/systemd/network/eth0.network";
 const IFUPDOWN: &str = "printf 'auto eth0\\niface eth0 inet dhcp\\n' >etc/network/interfaces
 echo 'retry 2; backoff-cutoff 2; initial-interval 1; reboot 2;' >>etc/dhcp/dhclient.conf
@@ -37,6 +42,8 @@ impl Kind {
     pub fn layer(self) -> Option<&'static str> {
         match self {
             Kind::Static => None,
+            Kind::Ssh => Some("ssh"),
+            Kind::CloudInit => Some("cloud-init"),
             Kind::Dnsmasq => Some("dnsmasq"),
             Kind::Resolved | Kind::ResolvedWithoutStub => Some("resolved"),
             Kind::Dhclient => Some("dhclient"),
@@ -50,7 +57,8 @@ impl Kind {
     /// Returns the command that renews the lease. dhclient has none, and does that every 5 s.
     pub fn renewal(self) -> &'static str {
         match self {
-            Kind::Static | Kind::Dnsmasq | Kind::Dhclient | Kind::Resolvconf | Kind::Openresolv => "true",
+            Kind::Static | Kind::Dnsmasq | Kind::Ssh | Kind::CloudInit => "true",
+            Kind::Dhclient | Kind::Resolvconf | Kind::Openresolv => "true",
             Kind::Resolved | Kind::ResolvedWithoutStub => "networkctl reconfigure eth0",
             Kind::Dhcpcd => "dhcpcd -n eth0",
             Kind::NetworkManager | Kind::NetworkManagerWithDnsmasq => "nmcli connection up eth0",
@@ -60,7 +68,8 @@ impl Kind {
     /// Returns the script that configures a host with this number, in its root directory.
     pub fn setup(self, number: u8) -> String {
         let own = match self {
-            Kind::Static | Kind::Dnsmasq => format!(
+            Kind::CloudInit => return format!("{}\n{CLOUD_INIT}", Kind::Static.setup(number)),
+            Kind::Static | Kind::Dnsmasq | Kind::Ssh => format!(
                 "{NETWORKD}\necho Address=10.98.0.{number}/24 >>etc/systemd/network/eth0.network
                  echo nameserver 10.98.0.254 >etc/resolv.conf"
             ),

@@ -177,6 +177,14 @@ impl Host<'_> {
         shell(&format!("ip -n host{0} addr flush dev eth0; ip -n host{0} link set eth0 down", self.number));
     }
 
+    /// Boots the host if it has shut itself down.
+    pub fn complete_reboot(&mut self) {
+        if self.container.as_mut().is_some_and(Process::has_ended) {
+            self.wait_until_off();
+            self.boot();
+        }
+    }
+
     /// Plugs the cable in, or pulls it.
     pub fn set_link(&self, is_up: bool) {
         shell(&format!("ip link set port{} {}", self.number, if is_up { "up" } else { "down" }));

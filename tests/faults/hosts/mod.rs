@@ -2,10 +2,12 @@
 
 mod kind;
 mod lab;
+mod mistakes;
 mod packages;
 mod resolver;
 mod routine;
 mod second_day;
+mod unattended;
 
 use self::{
     kind::Kind,
@@ -221,7 +223,7 @@ fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
         elm.sh(&format!("{WEB}; cp /run/web.hcl /etc/lictor.d; lictor reload")).success();
 
         // The steps of "Upgrade", with the answer that would replace a configuration file.
-        let page = std::fs::read_to_string(repository().join("docs/install.md")).unwrap();
+        let page = std::fs::read_to_string(repository().join("docs/upgrade.md")).unwrap();
         let section = page.split("\n## Upgrade\n").nth(1).unwrap();
         let steps = section.split("```console\n").nth(1).unwrap().split("```").next().unwrap();
         for host in &hosts {

@@ -57,7 +57,7 @@ fn https_and_sidecars_need_no_secret_and_outlast_a_rotation_and_a_reboot() {
         ash.wait_for("ss -ltn", ":8501");
         assert_fails(&ash.sh("lictor init -https"), &["cannot listen on 10.98.0.2:8501", "HTTPS stays off"]);
         ash.wait_for("systemctl stop other || true; lictor status", "healthy");
-        follow(&hosts, "secure.md", "## HTTPS");
+        follow(&hosts, "https.md", "## HTTPS");
         ash.sh("lictor init; ! grep lictor /etc/resolv.conf").success();
         let curl = "curl -sS --cacert /etc/lictor.d/keys/ca.pem -o /dev/null -w '%{http_code}'";
         let (admin, query) = (

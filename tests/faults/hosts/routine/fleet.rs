@@ -71,27 +71,34 @@ WantedBy=multi-user.target";
 impl<'a> Fleet<'a> {
     /// Sets the hosts up, and starts their clients. Every second host has this kind, and the others a plain `resolv.conf`.
     pub fn start(lab: &'a Lab, product: Product, kind: Kind) -> Fleet<'a> {
+        let add = |(name, number)| lab.add(name, if number % 2 == 0 { kind } else { Kind::Static }, number);
+        lab.offer(NAME_SERVER, &[(2, 2), (4, 4)]);
+        let mut fleet = Fleet::without_agents(lab, NAMES.into_iter().zip(1..).map(add).collect(), product);
+        match product {
+            Product::Current => set_up_lictor(&fleet.hosts, "lictor"),
+            Product::Release => set_up_lictor(&fleet.hosts, "previous"),
+            Product::Consul => on_all(&fleet.hosts, set_up_consul),
+        }
+        fleet.token = fleet.hosts[0].sh("cat /etc/lictor.d/keys/admin.token").stdout.trim().into();
+        fleet.wait_until_healthy();
+        fleet.start_clients();
+        fleet
+    }
+
+    /// Boots any hosts, and starts only their servers of `web`.
+    pub fn without_agents(lab: &'a Lab, mut hosts: Vec<Host<'a>>, product: Product) -> Fleet<'a> {
         compile_guest();
         let name_server = lab.name_server(NAME_SERVER, "192.0.2.9");
-        let add = |(name, number)| lab.add(name, if number % 2 == 0 { kind } else { Kind::Static }, number);
-        let mut hosts = Vec::from_iter(NAMES.into_iter().zip(1..).map(add));
-        lab.offer(NAME_SERVER, &[(2, 2), (4, 4)]);
         boot(&mut hosts);
         on_all(&hosts, |host| drop(host.sh(UNITS).success()));
-        match product {
-            Product::Current => set_up_lictor(&hosts, "lictor"),
-            Product::Release => set_up_lictor(&hosts, "previous"),
-            Product::Consul => on_all(&hosts, set_up_consul),
-        }
+        Fleet { hosts, product, token: String::new(), _name_server: name_server }
+    }
 
-        let token = hosts[0].sh("cat /etc/lictor.d/keys/admin.token").stdout.trim().into();
-        let fleet = Fleet { hosts, product, token, _name_server: name_server };
-        fleet.wait_until_healthy();
-        on_all(&fleet.hosts, |host| {
+    pub fn start_clients(&self) {
+        on_all(&self.hosts, |host| {
             host.wait_for("getent hosts web.service.consul", "10.98.0.");
             host.sh("systemctl enable early; systemctl enable --now client@web").success();
         });
-        fleet
     }
 
     /// Returns the name of the agent's unit.

@@ -2,6 +2,7 @@
 
 mod benchmark;
 mod fleet;
+mod playbook;
 
 use std::fs;
 
@@ -21,8 +22,8 @@ fn block(page: &str, heading: &str, language: &str) -> String {
 }
 
 /// Returns the commands of an upgrade, without those whose comment has the text `skipped`.
-fn upgrade_steps(page: &str, skipped: &str) -> String {
-    let block = block(page, "# Upgrade", "console");
+fn upgrade_steps(heading: &str, skipped: &str) -> String {
+    let block = block("upgrade.md", heading, "console");
     let lines =
         block.lines().filter(|line| !line.contains(skipped)).filter_map(|line| line.strip_prefix("$ "));
     format!(
@@ -41,7 +42,7 @@ fn upgrades_crashes_and_reboots_of_all_hosts_lose_no_request() {
         let mut fleet = Fleet::start(lab, Product::Release, Kind::Resolved);
         for at in 0..fleet.hosts.len() {
             let skipped = if at < SERVERS { "only on a client agent" } else { "only on a server" };
-            let losses = fleet.restart(at, &upgrade_steps("reference/upgrade-from-020.md", skipped));
+            let losses = fleet.restart(at, &upgrade_steps("## From 0.2.0", skipped));
             assert!(losses.elsewhere.is_empty() && !losses.has_lost_session, "host {at}: {losses:?}");
         }
 
@@ -59,7 +60,7 @@ fn upgrades_crashes_and_reboots_of_all_hosts_lose_no_request() {
 
         let start = now();
         for at in 0..fleet.hosts.len() {
-            let losses = fleet.restart(at, &upgrade_steps("install.md", "once, on the first server"));
+            let losses = fleet.restart(at, &upgrade_steps("## Upgrade", "once, on the first server"));
             assert!(!losses.has_lost_session, "host {at}");
             shut_down_with_a_slow_holder(&mut fleet, at);
             let early = fleet.boot(at, at == 2 || at == 3);
