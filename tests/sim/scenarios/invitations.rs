@@ -81,7 +81,7 @@ fn wrong_invitations_are_refused_and_leave_nothing() {
     assert!(
         ash.run(&["validate", ash.folder.to_str().unwrap()]).success().trim() == "Configuration is valid!"
     );
-    assert!(run(&mut ash.init(&[&oak.invite(&[])])).stderr.contains("set up already"));
+    assert!(run(&mut ash.init(&[&oak.invite(&["-server"])])).stderr.contains("set up already"));
     Site::new("ash").is_refused(&invitation, "used up");
     let guessed = InvitationLine { secret: uuid::Uuid::max(), ..line.clone() }.reveal();
     let is_limited = |_| run(&mut Site::new("fir").init(&[&guessed])).stderr.contains("too many invitations");

@@ -39,6 +39,7 @@ mod outages;
 mod problems;
 mod read_replicas;
 mod remote_requests;
+mod repeated_setup;
 mod replicas;
 mod restarts;
 mod rotation;
@@ -96,6 +97,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     problems::SCENARIOS,
     read_replicas::SCENARIOS,
     remote_requests::SCENARIOS,
+    repeated_setup::SCENARIOS,
     replicas::SCENARIOS,
     restarts::SCENARIOS,
     servers::SCENARIOS,
