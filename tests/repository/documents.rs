@@ -15,7 +15,8 @@ use crate::support::{Agent, Folder, LICTOR, ask, fresh_address, wait_for};
 fn pages() -> Vec<(PathBuf, String)> {
     let entries = |folder| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let examples = entries("examples").map(|folder| folder.join("README.md")).filter(|path| path.exists());
-    let others = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md"].map(PathBuf::from);
+    let others = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "examples/README.md"]
+        .map(PathBuf::from);
     let docs = entries("docs")
         .chain(entries("docs/reference"))
         .filter(|path| path.extension().is_some_and(|extension| extension == "md"));
@@ -46,12 +47,15 @@ fn links_lead_to_existing_files_and_headings() {
 }
 
 #[test]
-fn readme_links_to_each_page() {
-    let readme = fs::read_to_string("README.md").unwrap();
-    let paths = pages().into_iter().map(|(path, _)| path).filter(|path| path.starts_with("docs"));
-    let missing: Vec<PathBuf> =
-        paths.filter(|path| !readme.contains(&format!("({}", path.display()))).collect();
-    assert!(missing.is_empty(), "{missing:?}");
+fn indexes_link_to_each_page_and_each_example() {
+    let docs = pages().into_iter().map(|(path, _)| path).filter(|path| path.starts_with("docs"));
+    let examples = fs::read_dir("examples").unwrap().map(|entry| entry.unwrap().path());
+    for path in docs.chain(examples).filter(|path| !path.ends_with("README.md")) {
+        let (folder, name) = path.to_str().unwrap().split_once('/').unwrap();
+        let index = fs::read_to_string(format!("{folder}/README.md")).unwrap();
+        let is_linked = [")", "/"].iter().any(|end| index.contains(&format!("]({name}{end}")));
+        assert!(is_linked, "{folder}/README.md has no link to {name}");
+    }
 }
 
 #[test]
@@ -141,14 +145,14 @@ fn changelog_and_check_of_an_upgrade_have_the_version_of_the_program() {
     let version = env!("CARGO_PKG_VERSION");
     let changelog = fs::read_to_string("CHANGELOG.md").unwrap();
     assert_eq!(changelog.lines().find_map(|line| line.strip_prefix("## ")), Some(version));
-    let install = fs::read_to_string("docs/install.md").unwrap();
-    for command in [
-        format!("grep 'lictor {version} on all agents'"),
-        format!("Tags.lictor != \"{version}\""),
-        format!("apt install ./lictor_{version}_amd64.deb"),
-        format!("lictor:{version} agent"),
+    for (path, text) in [
+        ("docs/upgrade.md", format!("grep 'lictor {version} on all agents'")),
+        ("docs/upgrade.md", format!("Tags.lictor != \"{version}\"")),
+        ("docs/upgrade.md", format!("apt install ./lictor_{version}_amd64.deb")),
+        ("docs/install.md", format!("apt install ./lictor_{version}_amd64.deb")),
+        ("docs/install.md", format!("lictor:{version} agent")),
     ] {
-        assert!(install.contains(&command), "docs/install.md lacks {command}");
+        assert!(fs::read_to_string(path).unwrap().contains(&text), "{path} lacks {text}");
     }
 }
 
