@@ -11,6 +11,7 @@
 //!     datacenter_id   keeps datacenters with the same name apart
 //!     known_datacenters  prefers the servers that were known before a restart
 //!     sweep        further pings while many members are suspected
+//!     silence      pings from servers to suspected members
 //!     idle         fewer timers while there is nothing to send
 //!     congestion   fewer packets while the host is overloaded
 //!     events       user events and queries         recent_events     events that were received already

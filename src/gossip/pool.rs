@@ -75,6 +75,7 @@ impl Pool {
     }
 
     /// Returns whether a member responds to a ping over TCP within the probe interval. It may be a failed member.
+    /// The timeout is shorter if the member has just failed, and the last pings of this server have timed out.
     pub async fn ping(&self, name: Text) -> bool {
         self.request(|reply| Request::Ping { name, reply }).await.unwrap_or_default()
     }

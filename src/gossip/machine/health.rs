@@ -263,6 +263,7 @@ impl Machine {
             }
         }
         self.send_vote(id.key, now);
+        self.ping_suspect(id, now);
     }
 
     fn send_vote(&mut self, key: u64, now: Instant) {
@@ -304,6 +305,9 @@ impl Machine {
         votes.forwarded = votes.forwarded.saturating_add(1);
         let forward = votes.forwarded <= FORWARDED_VOTES_MAX;
         self.schedule_suspicion_timeout(vote.target, now);
+        if let Some(entry) = self.table.get(vote.target) {
+            self.ping_suspect(entry.id, now);
+        }
         forward
     }
 

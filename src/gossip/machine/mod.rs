@@ -15,6 +15,7 @@ mod proofs;
 mod receive;
 mod rejoin;
 mod send;
+mod silence;
 #[cfg(any(test, feature = "sim"))]
 mod sim;
 mod stream_requests;

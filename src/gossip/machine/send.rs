@@ -110,7 +110,7 @@ impl Machine {
     }
 
     /// Returns the incarnation in which this node suspects a member, if it does.
-    fn suspected_incarnation(&self, id: &Id) -> Option<u16> {
+    pub(super) fn suspected_incarnation(&self, id: &Id) -> Option<u16> {
         let known = self.foca.iter_members().find(|member| member.id() == id)?;
         (known.state() == State::Suspect).then(|| known.incarnation())
     }

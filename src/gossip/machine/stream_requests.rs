@@ -46,6 +46,13 @@ pub(super) enum Purpose {
     Sweep {
         of: Id,
     },
+    /// Find out whether a suspected member is silent. `timeouts` consecutive pings have timed out before this one.
+    Suspect {
+        of: Id,
+        timeouts: u8,
+        /// Whether the suspicion has ended, so that no further ping follows.
+        is_last: bool,
+    },
     /// Find out whether a member is alive that is probably gone.
     Verify {
         of: Id,
@@ -89,8 +96,11 @@ impl Machine {
 
     /// Pings a member over a stream. Returns whether the ping was sent.
     pub(super) fn ping_by_request(&mut self, to: Id, purpose: Purpose, now: Instant) -> bool {
-        let (bytes, deadline) =
-            (stream::encode(&Request::Ping(self.build_ping(&to))), self.settings.timing.probe_interval);
+        let bytes = stream::encode(&Request::Ping(self.build_ping(&to)));
+        let deadline = match purpose {
+            Purpose::Check { .. } => self.check_timeout(to),
+            _ => self.settings.timing.probe_interval,
+        };
         self.send_request(to.address, purpose, bytes, deadline, now)
     }
 
@@ -162,6 +172,13 @@ impl Machine {
                         let refused = outcome == Err(RequestError::Refused);
                         self.suspect(of, refused, purpose == Purpose::Verify { of }, now);
                     }
+                },
+                Purpose::Suspect { of, timeouts, is_last } => match reply {
+                    Ok(Reply::Ack(bytes)) => drop(self.process_packet(&bytes, now)),
+                    Err(RequestError::TimedOut) if !is_last => {
+                        self.on_suspect_ping_timeout(of, timeouts, now)
+                    }
+                    _ => {}
                 },
                 Purpose::IdConflict { of } => {
                     if let Ok(Reply::Ack(_)) = reply {

@@ -27,6 +27,8 @@ mod rename;
 #[cfg(test)]
 mod restart;
 #[cfg(test)]
+mod silence;
+#[cfg(test)]
 mod stale_updates;
 #[cfg(test)]
 mod work;
