@@ -4,8 +4,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::{
     checks::{first_time, key_of},
+    entry::Kind,
     files::Reader,
-    index::Kind,
     selection::{LINES_MAX, Selection, Snapshot},
 };
 use lictor_api::http::{EventList, HistoryEvent, HistoryQuery, Position, Time};
@@ -21,7 +21,7 @@ pub fn list(
     (limit, before): (usize, Option<Position>),
     now: Time,
 ) -> Result<EventList, String> {
-    let selection = Selection::new(&history.index, query);
+    let selection = Selection::new(&history.index, query)?;
     let period = query.since.0..=query.until.0;
     let is_wanted = |change: &HealthChange| is_listed(change) && selection.has(change, query);
 
@@ -43,9 +43,9 @@ pub fn list(
 
     // Read from the newest change to the oldest.
     let (mut lines_read, mut position) = (0, None);
-    'files: for segment in history.index.segments.iter().rev() {
-        let mut reader = Reader::new(segment);
-        for (at, entry) in segment.entries.iter().enumerate().rev() {
+    'files: for segment in history.index.segments_since(query.since.0).rev() {
+        let mut reader = Reader::new(segment)?;
+        for (at, entry) in reader.entries().iter().enumerate().rev() {
             if !selection.may_have(entry) || entry.kind == Kind::State || !period.contains(&entry.time) {
                 continue;
             }

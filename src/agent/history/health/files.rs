@@ -9,8 +9,10 @@ use std::{
 };
 
 use super::{
+    entry::Entry,
     index::{Content, Index, Segment},
     line::{FIRST_LINE, FORMAT, Line},
+    spill::{BLOCK_ENTRIES, SpillFile},
 };
 use lictor_catalog::HealthChange;
 use lictor_io::{
@@ -25,11 +27,15 @@ pub struct Files {
     /// The last file, while lines may be appended to it.
     file: Option<File>,
     next_number: u64,
+    spill: Option<Arc<SpillFile>>,
+    /// The value of `lictor.free_bytes_min`.
+    free_bytes_min: u64,
 }
 
 /// Reads single lines of one file.
 pub struct Reader<'a> {
     segment: &'a Segment,
+    entries: Arc<Vec<Entry>>,
     file: Option<File>,
 }
 
@@ -37,7 +43,7 @@ const EXTENSION: &str = "history";
 
 impl Files {
     /// Reads all files, and also returns the lines of the last one. A file that cannot be read becomes a gap.
-    pub fn open(folder: Option<PathBuf>) -> (Files, Vec<Line>) {
+    pub fn open(folder: Option<PathBuf>, free_bytes_min: u64) -> (Files, Vec<Line>) {
         let entries = folder.iter().flat_map(fs::read_dir).flatten().flatten();
         let number_of = |path: PathBuf| {
             let name = path.file_name()?.to_str()?.strip_suffix(EXTENSION)?.strip_suffix('.')?;
@@ -45,7 +51,14 @@ impl Files {
         };
         let mut paths = Vec::from_iter(entries.filter_map(|entry| number_of(entry.path())));
         paths.sort();
-        let mut files = Files { folder, index: Index::default(), file: None, next_number: 1 };
+        let mut files = Files {
+            folder,
+            index: Index::default(),
+            file: None,
+            next_number: 1,
+            spill: None,
+            free_bytes_min,
+        };
         let mut last = Vec::new();
         for (number, path) in paths {
             (files.next_number, files.file) = (number + 1, None);
@@ -74,7 +87,7 @@ impl Files {
                     fs::remove_file(path)?;
                     return Err(io::Error::other("its beginning is damaged, so it was removed"));
                 }
-                self.index.begin(number, Content::File(Arc::new(path.into())), FIRST_LINE.len());
+                self.begin_segment(number, Content::File(Arc::new(path.into())));
             }
             if bytes.is_empty() {
                 break;
@@ -90,6 +103,32 @@ impl Files {
         Ok(lines)
     }
 
+    /// Adds an empty file to the index. All earlier files are finished then.
+    fn begin_segment(&mut self, number: u64, content: Content) {
+        if let Err(error) = self.spill_entries() {
+            tracing::debug!(%error, "cannot move the index of the history to the disk, so it stays in memory");
+        }
+        self.index.begin(number, content, FIRST_LINE.len());
+    }
+
+    /// Moves the entries of large files from memory to the disk, as long as that takes no space from Raft.
+    fn spill_entries(&mut self) -> io::Result<()> {
+        let Some(folder) = &self.folder else { return Ok(()) };
+        for at in 0..self.index.segments.len() {
+            if self.index.segments[at].resident.len() < BLOCK_ENTRIES || self.is_space_tight() {
+                continue;
+            }
+            let spill = match &mut self.spill {
+                Some(spill) => spill,
+                missing => missing.insert(SpillFile::create(folder)?),
+            };
+            let segment = &mut self.index.segments[at];
+            segment.spilled = Some(Arc::new(spill.write(&segment.resident)?));
+            segment.resident = Arc::default();
+        }
+        Ok(())
+    }
+
     /// Returns the file to which lines can be appended. `None` if a new one must begin.
     pub fn current(&self) -> Option<&Segment> {
         self.index.segments.last().filter(|_| self.folder.is_none() || self.file.is_some())
@@ -98,6 +137,11 @@ impl Files {
     /// Returns the free space of the disk, if there is one and it is known.
     pub fn free_bytes(&self) -> Option<u64> {
         disk::free_bytes(self.folder.as_ref()?.parent()?)
+    }
+
+    /// Returns whether the disk has so little free space that the history must not grow.
+    pub fn is_space_tight(&self) -> bool {
+        self.free_bytes().is_some_and(|free| free / 2 < self.free_bytes_min)
     }
 
     /// Appends no more lines to the current file.
@@ -125,7 +169,7 @@ impl Files {
             }
         };
         self.next_number += 1;
-        self.index.begin(number, content, FIRST_LINE.len());
+        self.begin_segment(number, content);
         lines.iter().zip(&encoded).for_each(|(line, text)| self.index.add(Some(line), text.len()));
         Ok(())
     }
@@ -167,15 +211,25 @@ impl Files {
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(segment: &'a Segment) -> Reader<'a> {
-        Reader { segment, file: None }
+    pub fn new(segment: &'a Segment) -> Result<Reader<'a>, String> {
+        let describe =
+            |error| format!("cannot read the index of file {} of the history: {error}", segment.number);
+        let entries = match &segment.spilled {
+            Some(spilled) => Arc::new(spilled.read().map_err(describe)?),
+            None => segment.resident.clone(),
+        };
+        Ok(Reader { segment, entries, file: None })
+    }
+
+    pub fn entries(&self) -> Arc<Vec<Entry>> {
+        self.entries.clone()
     }
 
     /// Returns the change of the entry with this number.
     pub fn change(&mut self, at: usize) -> Result<HealthChange, String> {
-        let Segment { entries, length, content, number, .. } = self.segment;
-        let start = entries[at].offset as usize;
-        let end = entries.get(at + 1).map_or(*length, |next| next.offset as usize);
+        let Segment { length, content, number, .. } = self.segment;
+        let start = self.entries[at].offset as usize;
+        let end = self.entries.get(at + 1).map_or(*length, |next| next.offset as usize);
         let mut bytes = vec![0; end.saturating_sub(start)];
         match content {
             Content::Memory(all) => bytes.copy_from_slice(&all[start..end]),

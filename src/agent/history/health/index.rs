@@ -1,8 +1,12 @@
-//! What a server keeps in memory about its files, so that a query reads only the lines that it needs. It does no I/O.
+//! What a server knows about its files, so that a query reads only the lines that it needs. It does no I/O.
 
 use std::{path::PathBuf, sync::Arc};
 
-use super::line::Line;
+use super::{
+    entry::{Entry, Kind, name_hash},
+    line::Line,
+    spill::SpilledEntries,
+};
 use lictor_api::http::{Gap, Time};
 
 /// The files of a history, oldest first. Cloning is cheap.
@@ -23,7 +27,11 @@ pub struct Segment {
     pub length: usize,
     /// Length of the lines with the state at the start.
     pub state_length: usize,
-    pub entries: Arc<Vec<Entry>>,
+    /// The highest time of an entry.
+    pub latest: i64,
+    /// The entries, until they move to `spilled`. Queries get them from a [`super::files::Reader`].
+    pub resident: Arc<Vec<Entry>>,
+    pub spilled: Option<Arc<SpilledEntries>>,
     pub gaps: Arc<Vec<Gap>>,
     pub content: Content,
 }
@@ -35,34 +43,23 @@ pub enum Content {
     Memory(Arc<Vec<u8>>),
 }
 
-/// A line with a change.
-#[derive(Clone, Copy)]
-pub struct Entry {
-    pub time: i64,
-    pub offset: u32,
-    /// Results of [`name_hash`].
-    pub node: u32,
-    pub service: u32,
-    pub kind: Kind,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    /// A check that fails at the start of the file.
-    State,
-    Check,
-    /// A registration or a removal.
-    Presence,
-}
-
 pub const NOT_WRITTEN: &str = "the server could not write its history";
 const DAMAGED: &str = "a file of the history is damaged";
 
 impl Index {
     /// Adds a file. Its first line has this length.
     pub fn begin(&mut self, number: u64, content: Content, length: usize) {
-        let (entries, gaps) = Default::default();
-        self.segments.push(Segment { number, start: 0, length, state_length: 0, entries, gaps, content });
+        self.segments.push(Segment {
+            number,
+            start: 0,
+            length,
+            state_length: 0,
+            latest: i64::MIN,
+            resident: Arc::default(),
+            spilled: None,
+            gaps: Arc::default(),
+            content,
+        });
     }
 
     /// Adds a line of this length to the last file. `None` is a line that cannot be used.
@@ -108,16 +105,16 @@ impl Index {
             Some(Line::Change(change)) => (change, Kind::Check),
         };
         let (node, service) = (name_hash(&change.node), name_hash(&change.service));
-        Arc::make_mut(&mut segment.entries).push(Entry { time: change.time, offset, node, service, kind });
+        segment.latest = segment.latest.max(change.time);
+        Arc::make_mut(&mut segment.resident).push(Entry { time: change.time, offset, node, service, kind });
+    }
+
+    /// Returns the files that have an entry at this time or later.
+    pub fn segments_since(&self, time: i64) -> impl DoubleEndedIterator<Item = &Segment> {
+        self.segments.iter().filter(move |segment| segment.latest >= time)
     }
 
     pub fn bytes(&self) -> usize {
         self.segments.iter().map(|segment| segment.length).sum()
     }
-}
-
-/// Returns the FNV-1a hash of a name in lower case. Readers compare the names in the line afterwards.
-pub fn name_hash(name: &str) -> u32 {
-    let add = |hash: u32, byte: u8| (hash ^ u32::from(byte.to_ascii_lowercase())).wrapping_mul(0x0100_0193);
-    name.bytes().fold(0x811c_9dc5, add)
 }

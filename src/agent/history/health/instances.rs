@@ -7,8 +7,9 @@ use std::{
 
 use super::{
     checks::{CheckKey, LINE_INTERVAL, first_time, key_of},
+    entry::{Entry, Kind, name_hash},
     files::Reader,
-    index::{Entry, Kind, Segment, name_hash},
+    index::Segment,
     kept,
     presence::{self, OwnerKey, Past, Presence},
     selection::{LINES_MAX, Selection, Snapshot},
@@ -29,7 +30,7 @@ const INSTANCES_MAX: usize = 200;
 const OUTAGES_MAX: usize = 100;
 
 pub fn list(history: &Snapshot, query: &HistoryQuery, now: Time) -> Result<InstanceList, String> {
-    let selection = Selection::new(&history.index, query);
+    let selection = Selection::new(&history.index, query)?;
     let (start, mut outages) = read_outages(history, &selection, query)?;
     let first = query.since.max(start);
     let asked = Period { from: Some(first), until: Some(query.until) };
@@ -103,7 +104,8 @@ fn read_outages(
     // Go back to the file that has the start of the query, unless there are too many lines.
     let (mut files, mut lines, mut start) = (Vec::<(&Segment, Vec<usize>)>::new(), 0, history.since());
     for segment in history.index.segments.iter().rev().filter(|segment| segment.start <= query.until.0) {
-        let needed = segment.entries.iter().enumerate().filter(|(_, entry)| is_needed(entry));
+        let entries = Reader::new(segment)?.entries();
+        let needed = entries.iter().enumerate().filter(|(_, entry)| is_needed(entry));
         let needed = Vec::from_iter(needed.map(|(at, _)| at));
         lines += needed.len();
         if let Some((later, _)) = files.last().filter(|_| lines > LINES_MAX) {
@@ -120,9 +122,12 @@ fn read_outages(
     let is_wanted =
         |change: &HealthChange| first_time(change) <= query.until.0 && selection.has(change, query);
     for (segment, needed) in files.into_iter().rev() {
-        let (mut reader, mut state, mut changes) = (Reader::new(segment), Vec::new(), Vec::new());
+        let mut reader = Reader::new(segment)?;
+        let entries = reader.entries();
+        let mut state = Vec::new();
+        let mut changes = Vec::new();
         for at in needed {
-            let list = if segment.entries[at].kind == Kind::State { &mut state } else { &mut changes };
+            let list = if entries[at].kind == Kind::State { &mut state } else { &mut changes };
             list.extend(Some(reader.change(at)?).filter(is_wanted));
         }
         outages.begin_file(segment.start, &state);
@@ -147,9 +152,9 @@ impl Outages {
             entry.kind == Kind::Check && entry.time > after.0 && owners.contains(&(entry.node, entry.service))
         };
         let mut lines = 0;
-        for segment in &history.index.segments {
-            let mut reader = Reader::new(segment);
-            for (at, _) in segment.entries.iter().enumerate().filter(|(_, entry)| is_needed(entry)) {
+        for segment in history.index.segments_since(after.0) {
+            let mut reader = Reader::new(segment)?;
+            for (at, _) in reader.entries().iter().enumerate().filter(|(_, entry)| is_needed(entry)) {
                 lines += 1;
                 if self.lasting.is_empty() || lines > LINES_MAX {
                     return Ok(());

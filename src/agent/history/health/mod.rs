@@ -8,6 +8,7 @@
 
 mod checks;
 mod current;
+mod entry;
 mod events;
 mod files;
 mod index;
@@ -17,6 +18,7 @@ mod line;
 mod presence;
 mod recorder;
 mod selection;
+mod spill;
 mod task;
 #[cfg(test)]
 mod tests;

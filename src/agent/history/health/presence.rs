@@ -5,8 +5,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
+    entry::{Entry, Kind},
     files::Reader,
-    index::{Entry, Kind},
     kept::Shares,
     selection::{LINES_MAX, Selection, Snapshot},
 };
@@ -46,14 +46,17 @@ pub fn read(
 ) -> Result<Past, String> {
     let mut past = Past::default();
     let is_selected = |entry: &Entry| entry.kind == Kind::Presence && selection.may_have(entry);
-    let entries = history.index.segments.iter().flat_map(|segment| segment.entries.iter());
-    let is_busy =
-        entries.filter(|entry| is_selected(entry) && entry.time >= start.0 - ABSENCE_MAX).count() > LINES_MAX;
-    let earliest = if is_busy { start.0 } else { start.0 - ABSENCE_MAX };
+    let absences_start = start.0 - ABSENCE_MAX;
+    let mut selected = 0;
+    for segment in history.index.segments_since(absences_start) {
+        let entries = Reader::new(segment)?.entries();
+        selected += entries.iter().filter(|entry| is_selected(entry) && entry.time >= absences_start).count();
+    }
+    let earliest = if selected > LINES_MAX { start.0 } else { absences_start };
     let mut lines = 0;
-    'files: for segment in &history.index.segments {
-        let mut reader = Reader::new(segment);
-        for (at, entry) in segment.entries.iter().enumerate() {
+    'files: for segment in history.index.segments_since(earliest) {
+        let mut reader = Reader::new(segment)?;
+        for (at, entry) in reader.entries().iter().enumerate() {
             if entry.time < earliest || !is_selected(entry) {
                 continue;
             }

@@ -2,7 +2,9 @@
 
 use super::{
     checks::Checks,
-    index::{Entry, Index, name_hash},
+    entry::{Entry, name_hash},
+    files::Reader,
+    index::Index,
 };
 use lictor_api::http::{Gap, HistoryQuery, Time};
 use lictor_catalog::{Access, HealthChange, acl::Resource, fold};
@@ -60,7 +62,7 @@ impl Snapshot {
 }
 
 impl Selection {
-    pub fn new(index: &Index, query: &HistoryQuery) -> Selection {
+    pub fn new(index: &Index, query: &HistoryQuery) -> Result<Selection, String> {
         let mut nodes = Vec::new();
         if let Some(name) =
             query.services.first().filter(|name| query.view.has(Resource::Service, name.as_str()))
@@ -69,8 +71,8 @@ impl Selection {
             nodes.extend(
                 query.view.instances(Access::Direct, &key).map(|instance| name_hash(&instance.node.name)),
             );
-            for segment in &index.segments {
-                for entry in segment.entries.iter() {
+            for segment in index.segments_since(query.since.0) {
+                for entry in Reader::new(segment)?.entries().iter() {
                     if entry.service == hash && entry.time >= query.since.0 {
                         nodes.push(entry.node);
                     }
@@ -80,7 +82,12 @@ impl Selection {
             nodes.dedup();
         }
         let service = query.services.first().map(|name| name_hash(name));
-        Selection { node: query.node.as_deref().map(name_hash), service, nodes, no_service: name_hash("") }
+        Ok(Selection {
+            node: query.node.as_deref().map(name_hash),
+            service,
+            nodes,
+            no_service: name_hash(""),
+        })
     }
 
     /// Returns whether the query may select a line. Its names and the rights decide afterwards.

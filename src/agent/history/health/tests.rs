@@ -291,3 +291,27 @@ fn file_of_the_first_version_is_read() {
     assert_eq!((texts(&list), list.gaps.as_ref().map(Vec::len)), (expected.to_vec(), Some(2)));
     assert_eq!(&*server.instances_at("db", START).instances[0].outages[0].output, "new disk");
 }
+
+#[test]
+fn index_of_finished_files_leaves_memory_and_still_answers_queries() {
+    let mut server = Server::new(Limits { file_bytes: 256 << 10, ..Limits::new(true, 0) });
+    server.set("db", "passing");
+    server.pass(10);
+    server.set("db", "critical");
+    server.pass(10);
+    server.set("db", "passing");
+    let events = server.events("db");
+    for number in 0.. {
+        if server.writer.snapshot(server.time).index.segments.len() > 1 {
+            break;
+        }
+        server.set(&format!("job{number}"), "passing");
+    }
+    for _ in 0..2 {
+        assert_eq!(server.writer.snapshot(server.time).index.segments[0].resident.capacity(), 0);
+        assert_eq!(texts(&server.events("db")), texts(&events));
+        let outages = &server.instances_at("db", START + 15_000).instances[0].outages;
+        assert_eq!((outages[0].from, outages[0].until), (Time(START + 10_000), Some(Time(START + 20_000))));
+        server.restart();
+    }
+}

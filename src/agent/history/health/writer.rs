@@ -65,7 +65,7 @@ impl Limits {
 impl Writer {
     /// Reads the files in a folder. Without one, the history is in memory.
     pub fn open(folder: Option<PathBuf>, limits: Limits, time: i64, now: Instant) -> Writer {
-        let (files, lines) = Files::open(folder);
+        let (files, lines) = Files::open(folder, limits.free_bytes_min);
         let recorder = Recorder::new(&lines, files.index.known, time, now);
         Writer { recorder, files, limits, failure: None, has_unsynced: false, expired_at: now }
     }
@@ -139,7 +139,7 @@ impl Writer {
 
     /// Begins a file. If little space is left, it replaces the oldest one, so that the history takes no space from Raft.
     fn begin(&mut self, state: &[Line]) -> Result<(), WriteError> {
-        let is_tight = self.files.free_bytes().is_some_and(|free| free / 2 < self.limits.free_bytes_min);
+        let is_tight = self.files.is_space_tight();
         let has_grown = self.files.current().is_some_and(|file| file.length >= self.limits.file_bytes);
         self.files.begin(state).map_err(WriteError::Failed)?;
         if is_tight && has_grown && self.files.index.segments.len() > 2 {
