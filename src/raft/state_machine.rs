@@ -195,7 +195,9 @@ fn apply(catalog: &mut Catalog, recent: &RecentChanges, entries: Vec<Entry<Types
             let (reply, changes) = catalog.apply(command);
             // Keys are not in the journal. Writing one must not wait for this lock, which readers may hold for long.
             if !changes.rows.is_empty() || changes.topics.contains(&Topic::Everything) {
-                recent.lock().add(&changes);
+                let mut journal = recent.lock();
+                journal.add(&changes);
+                journal.fit_to(catalog);
             }
             is_replaced |= changes.topics.contains(&Topic::Everything);
             rows.extend(

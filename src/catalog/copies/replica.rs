@@ -97,6 +97,8 @@ pub struct Journal {
 
 /// Number of different rows that a journal has at most by default.
 const JOURNAL_ROWS_MAX: usize = 65_536;
+/// Number of different rows that a journal may keep even if the catalog is empty.
+const JOURNAL_ROWS_MIN: usize = 8192;
 /// Maximum average size of the names in a full journal. With longer names, it has fewer rows.
 const ROW_BYTES_MAX: usize = 512;
 
@@ -126,7 +128,26 @@ impl Journal {
                 self.name_bytes += row.name_bytes();
             }
         }
-        while (self.last.len() > self.rows_max || self.name_bytes / ROW_BYTES_MAX > self.rows_max)
+        self.trim(self.rows_max);
+    }
+
+    /// Forgets the oldest rows if there are far more than the catalog has, and frees their memory. Most of them
+    /// are deleted rows then, and a complete copy is smaller than the changes.
+    pub fn fit_to(&mut self, catalog: &Catalog) {
+        let rows_max = self.rows_max.min(JOURNAL_ROWS_MIN + 2 * catalog.row_count());
+        self.trim(rows_max);
+        // The margins keep a journal of constant size from being allocated again and again.
+        if self.rows.capacity() / 4 > rows_max {
+            self.rows.shrink_to(2 * rows_max);
+        }
+        if self.last.capacity() / 4 > rows_max {
+            self.last.shrink_to(rows_max);
+        }
+    }
+
+    /// Forgets the oldest rows beyond this number, and those whose names exceed the size limit.
+    fn trim(&mut self, rows_max: usize) {
+        while (self.last.len() > rows_max || self.name_bytes / ROW_BYTES_MAX > self.rows_max)
             && let Some((index, row)) = self.rows.pop_front()
         {
             self.name_bytes -= row.name_bytes();
@@ -135,7 +156,7 @@ impl Journal {
                 self.start = index;
             }
         }
-        if self.rows.len() > 2 * self.rows_max {
+        if self.rows.len() > 2 * rows_max {
             self.rows.retain(|(index, row)| self.last.get(row) == Some(index));
             self.name_bytes = self.rows.iter().map(|(_, row)| row.name_bytes()).sum();
         }
@@ -507,5 +528,28 @@ impl Write<'_> {
             ReplicaRow::Record(record) => return Ok(Some((record.key(), Some(record)))),
         }
         Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Command, Register};
+
+    #[test]
+    fn journal_shrinks_with_the_catalog() {
+        let mut journal = Journal::default();
+        for index in 1..=40_000 {
+            journal.add_rows(index, vec![RowKey::Service(index.to_string().into())]);
+        }
+        let mut one_node = Catalog::default();
+        let node = Node { name: "ash".into(), ..Node::default() };
+        one_node.apply(Command::Register(Box::new(Register { node, ..Register::default() }))).0.unwrap();
+        for (catalog, rows) in [(one_node, 8194), (Catalog::default(), 8192)] {
+            journal.fit_to(&catalog);
+            assert_eq!(journal.since(40_000 - rows).unwrap().len() as u64, rows);
+            assert_eq!(journal.since(40_000 - rows - 1), None);
+        }
+        assert!(journal.rows.capacity().max(journal.last.capacity()) < 20_000);
     }
 }

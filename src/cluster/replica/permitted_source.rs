@@ -128,6 +128,7 @@ impl PermittedSource {
             Some(rows) => lock(&self.journal).add_rows(index, rows),
             None => lock(&self.journal).restart(index),
         }
+        lock(&self.journal).fit_to(&catalog);
         publisher.publish(catalog, &[topic].into_iter().collect());
         Some(index)
     }

@@ -193,6 +193,7 @@ impl Replica {
         if retention.expiry() > expiry {
             self.former_kept();
         }
+        copy.journal.fit_to(&catalog);
         (copy.received, copy.coordinates, copy.token, copy.scope) = (catalog, coordinates, token, end.scope);
         let index = end.indexes.index;
         copy.generation += u64::from(is_replaced);
