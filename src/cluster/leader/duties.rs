@@ -254,9 +254,9 @@ impl Duties {
 }
 
 /// Waits until the catalog of this server contains all writes that were confirmed before it found the leader. A
-/// server without disk space cannot catch up, and must still send its own registrations to the leader.
+/// server whose disk is full or hangs cannot catch up, and must still send its own registrations to the leader.
 async fn caught_up(raft: &Raft) {
-    while !raft.fresh().load(Ordering::Acquire) && !raft.is_disk_exhausted() {
+    while !raft.fresh().load(Ordering::Acquire) && !raft.cannot_follow() {
         sleep(CATCH_UP_INTERVAL).await;
     }
 }

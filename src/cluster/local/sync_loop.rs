@@ -132,8 +132,8 @@ impl Registrations {
                 anti_entropy::difference(&mut state.local, &node, entry, scope, tokens, version, now())
             };
             let mut writes = difference(entry);
-            // A server without disk space does not see what the leader has removed, so it writes everything again.
-            if scope == Scope::Everything && raft.is_some_and(|raft| raft.is_disk_exhausted()) {
+            // A server with a full or hanging disk does not see what the leader has removed, so it writes everything again.
+            if scope == Scope::Everything && raft.is_some_and(|raft| raft.cannot_follow()) {
                 writes.extend(difference(None));
             }
             let is_complete = outcome == Outcome::Written && (scope == Scope::Everything || sync.is_current);

@@ -14,6 +14,7 @@ use crate::{
 
 scenarios![
     leader_whose_disk_hangs_is_replaced_and_can_lead_again,
+    former_leader_whose_disk_hangs_still_writes_its_failed_checks,
     leader_whose_sync_fails_is_replaced,
     idle_leader_without_descriptors_is_replaced,
     leader_whose_large_entries_are_lost_is_replaced,
@@ -50,6 +51,23 @@ fn leader_whose_disk_hangs_is_replaced_and_can_lead_again() {
         set_syncs(world, &[3 - sick - next], SLOW);
         world.kill(next);
         assert_eq!(world.leader(PRIMARY), sick);
+    });
+}
+
+/// Found by the seed 810305 of `random::faults`. The server waited until it had caught up with the new leader.
+fn former_leader_whose_disk_hangs_still_writes_its_failed_checks() {
+    World::run(&[(3, 0)], "", |world| {
+        let [sick, follower, _] = settled_servers(world);
+        let job = r#"{"Name": "job", "Check": {"TTL": "20s", "Status": "passing"}}"#;
+        world.api(sick).put("/v1/agent/service/register", job).unwrap();
+        set_syncs(world, &[sick], Syncs::Hang);
+        check_replacement(world, sick, follower, 1);
+        world.wait("the failure in the catalog", |world| {
+            match world.api(follower).get("/v1/health/checks/job")? {
+                checks if checks[0]["Status"] == "critical" => Ok(()),
+                checks => Err(checks.to_string()),
+            }
+        });
     });
 }
 
