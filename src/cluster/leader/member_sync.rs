@@ -34,6 +34,8 @@ const BATCH_MAX: usize = 128;
 /// Shortest time between two attempts of a server to hand its leadership over, because its gossip is cut off. It keeps
 /// the servers from electing each other in turn if gossip is blocked for all of them.
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(300);
+/// Maximum number of members besides the voters that are pinged to test the gossip of this server.
+const WITNESSES_MAX: usize = 8;
 
 /// Task that keeps the catalog consistent with the members. Clones share the same state.
 #[derive(Clone)]
@@ -55,7 +57,7 @@ struct Inner {
 struct Pinged {
     /// The members that count as responding.
     responding: BTreeSet<Key>,
-    /// Whether neither a member nor another voter has responded. A majority still follows this leader in Raft, so the
+    /// Whether neither a member nor a witness has responded. A majority still follows this leader in Raft, so the
     /// fault is in its own gossip.
     is_cut_off: bool,
 }
@@ -142,7 +144,8 @@ impl MemberSync {
             lock(&self.0.reconciler).follow(&members.borrow_and_update(), &term.catalog(), now());
             let to_ping = lock(&self.0.reconciler).judge(&term.catalog(), now());
             if let Some(to_ping) = to_ping {
-                pings.spawn_boxed(ping(self.0.pool.clone(), to_ping, term.other_voters()));
+                let witnesses = self.witnesses(term, &members.borrow());
+                pings.spawn_boxed(ping(self.0.pool.clone(), to_ping, witnesses));
             }
             let sync_state = self.settle(term).await;
             if sync_state != SyncState::Retry {
@@ -173,6 +176,19 @@ impl MemberSync {
                 _ = replaced.changed() => recheck_at = now(),
             }
         }
+    }
+
+    /// Returns the members whose response shows that the gossip of this server works. At first, only voters count. If this
+    /// server leads again soon after a handover, no other one has done better, so other living members count, too.
+    fn witnesses(&self, term: &Term, members: &Members) -> Vec<Key> {
+        let mut witnesses = term.other_voters();
+        let has_handed_over = lock(&self.0.handed_over_at).is_some_and(|at| now() < at + HANDOVER_INTERVAL);
+        if has_handed_over && !witnesses.is_empty() {
+            let living =
+                members.iter().filter(|(key, member)| **key != self.0.own && member.status.is_present());
+            witnesses.extend(living.map(|(key, _)| key.clone()).take(WITNESSES_MAX));
+        }
+        witnesses
     }
 
     /// Lets another server lead, because this one cannot tell which members live.
@@ -254,13 +270,13 @@ impl MemberSync {
     }
 }
 
-/// Pings members and the other voters over TCP, all at once. If this server is cut off, all members count as responding.
-async fn ping(pool: Option<Pool>, members: Vec<Key>, voters: Vec<Key>) -> Pinged {
+/// Pings members and witnesses over TCP, all at once. If this server is cut off, all members count as responding.
+async fn ping(pool: Option<Pool>, members: Vec<Key>, witnesses: Vec<Key>) -> Pinged {
     let Some(pool) = pool else { return Pinged::default() };
     let of_members = join_all(members.iter().map(|key| pool.ping(key.clone())));
-    let of_voters: FuturesUnordered<_> = voters.iter().map(|key| pool.ping(key.clone())).collect();
-    let (outcomes, reaches_voter) = tokio::join!(of_members, of_voters.any(std::future::ready));
-    let is_cut_off = !voters.is_empty() && !reaches_voter && !outcomes.contains(&true);
+    let of_witnesses: FuturesUnordered<_> = witnesses.iter().map(|key| pool.ping(key.clone())).collect();
+    let (outcomes, reaches_witness) = tokio::join!(of_members, of_witnesses.any(std::future::ready));
+    let is_cut_off = !witnesses.is_empty() && !reaches_witness && !outcomes.contains(&true);
     let responding = members
         .into_iter()
         .zip(outcomes)

@@ -13,6 +13,7 @@ use crate::{
 scenarios![
     server_that_starts_without_descriptors_joins_the_wan_pool,
     leader_without_gossip_takes_no_host_out_of_dns,
+    dead_server_leaves_dns_although_the_leader_reaches_only_a_client_agent,
     failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3,
     client_agent_keeps_its_own_instances,
     foreign_server_does_not_answer_for_its_datacenter: 0..2,
@@ -78,6 +79,16 @@ fn leader_without_gossip_takes_no_host_out_of_dns() {
         }
         world.kill(3);
         world.wait_for_web(&[4], "dc1", &world.others(&[leader, 3]));
+    });
+}
+
+/// Found by the seed 810529 of `random::faults`. Both remaining servers doubted their own gossip for five minutes.
+fn dead_server_leaves_dns_although_the_leader_reaches_only_a_client_agent() {
+    World::run(&[(3, 1)], "", |world| {
+        let leader = world.leader("dc1");
+        world.network.block_port((leader + 1) % 3, 8301);
+        world.switch_off(&[(leader + 2) % 3]);
+        world.wait_for_web(&[leader, 3], "dc1", &[leader, 3]);
     });
 }
 
