@@ -57,7 +57,8 @@ pub fn keep_results(command: &mut Command, catalog: &Catalog) {
 
 fn keep_result(node: &str, check: &mut Check, catalog: &Catalog, stays_marked: bool) {
     let Some(entry) = catalog.node(&fold(node)) else { return };
-    let Some(former) = entry.all_checks().find(|former| former.id.eq_ignore_ascii_case(&check.id)) else {
+    let id = check.id.clone();
+    let Some(former) = entry.find_checks([&*id]).into_values().next() else {
         return;
     };
     let Some(probe) = former.definition.as_deref().and_then(stored::parse) else { return };
