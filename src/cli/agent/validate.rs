@@ -70,7 +70,12 @@ fn check(arguments: &Validate, warnings: &mut Vec<String>) -> Outcome {
     let Validate { config_format, ignore_security_key, for_unit, .. } = arguments;
     let mut paths = arguments.paths.clone();
     if paths.is_empty() {
-        paths.extend(Layout::find().map(|(layout, _)| layout.config.display().to_string()));
+        let directory = Layout::find().map(|(layout, _)| {
+            // The unit reads its own directory even if its agent has joined by itself.
+            let system = Layout::of_system();
+            if layout.data == system.data && system.config.exists() { system.config } else { layout.config }
+        });
+        paths.extend(directory.map(|directory| directory.display().to_string()));
     }
     if paths.is_empty() {
         return Err(Failure::new("Must specify at least one config file or directory"));
@@ -84,18 +89,22 @@ fn check(arguments: &Validate, warnings: &mut Vec<String>) -> Outcome {
         ..Flags::default()
     };
     let failed = |reason: String| Failure::new(format!("{FAILED}{reason}"));
+    let is_of_unit = is_of_unit(&flags);
     let mut config = load(&flags);
+    let joined_in_unit = || Layout::of_system().joined_by_agent().filter(|_| is_of_unit);
     if config.is_err()
-        && let Some(joined) = at_start::load_before_join(&flags).as_ref().and_then(at_start::joined_directory)
+        && let Some(joined) = at_start::load_before_join(&flags)
+            .as_ref()
+            .map_or_else(joined_in_unit, at_start::joined_directory)
     {
-        flags.paths.insert(0, joined.display().to_string());
+        at_start::add_join(&mut flags, &joined);
         config = load(&flags);
     }
     let config = config.map_err(|errors| failed(errors.to_string()))?;
     warnings.extend(config.warnings.iter().cloned());
     check_zones(&config, warnings)?;
     // Other files may be meant for another host, or for the time after Consul has stopped. A reload opens no port.
-    let is_own = is_of_unit(&flags) && config.agent.reloadable.tls.auto_encrypt.is_invited;
+    let is_own = is_of_unit && config.agent.reloadable.tls.auto_encrypt.is_invited;
     match find_port_conflict(&config, is_own) {
         Some(conflict) if is_own && !for_unit => return Err(failed(conflict)),
         conflict => warnings.extend(conflict),
@@ -104,7 +113,7 @@ fn check(arguments: &Validate, warnings: &mut Vec<String>) -> Outcome {
         Err(error) if *for_unit => return Err(failed(error)),
         loaded => loaded.is_ok(),
     };
-    if let Some(user) = agents_user(&flags, &config) {
+    if let Some(user) = agents_user(&config).filter(|_| is_of_unit) {
         check_as(user, &flags, has_certificates).map_err(|reason| {
             failed(format!("the agent runs as the user {}, which cannot read a file:\n{reason}", user::NAME))
         })?;
@@ -129,8 +138,8 @@ fn is_of_unit(flags: &Flags) -> bool {
 
 /// Returns the user of the unit, if root checks the files of that unit. An agent whose data belongs to another user does
 /// not run as that one.
-fn agents_user(flags: &Flags, config: &Config) -> Option<User> {
-    let user = User::find().filter(|_| geteuid().is_root() && is_of_unit(flags))?;
+fn agents_user(config: &Config) -> Option<User> {
+    let user = User::find().filter(|_| geteuid().is_root())?;
     let owner = config.data_dir.as_ref().and_then(|path| Some(fs::metadata(path).ok()?.uid()));
     owner.is_none_or(|owner| owner == user.id).then_some(user)
 }

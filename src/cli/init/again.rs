@@ -1,9 +1,19 @@
 //! `lictor init` on a host that is set up: checks that the host already is what the command asks for.
 
-use super::{Init, layout::Layout, servers::Servers};
+use super::{
+    at_start,
+    flags::Init,
+    layout::Layout,
+    servers::{Servers, own_client},
+    setup::{Origin, Setup},
+};
+use crate::{
+    client::Request,
+    output::{print_error, report},
+};
 use lictor_admission::InvitationLine;
 use lictor_catalog::{HostRole, Invitation};
-use lictor_config::Config;
+use lictor_config::{Config, Flags, load};
 use lictor_rpc::{HostResponse, Standing};
 
 /// Why an invitation does not fit a host that is set up.
@@ -25,14 +35,20 @@ pub enum Mismatch {
 ///
 /// Only the servers know the role. If they have deleted the invitation, or do not respond, its authority and its
 /// datacenter decide.
-pub async fn check_invitation(layout: &Layout, line: &InvitationLine) -> Result<(), Mismatch> {
+pub async fn check_invitation(
+    layout: &Layout,
+    config: &Config,
+    line: &InvitationLine,
+) -> Result<(), Mismatch> {
     let id = Invitation::id_of(line.secret);
     if layout.host().is_some_and(|host| host.invitation == id) {
         return Ok(());
     }
-    let config = layout.load().map_err(Mismatch::Files)?;
     let own = describe(config.server, &config.datacenter);
-    let servers = Servers::new(&config, &layout.data, line.servers.clone()).map_err(Mismatch::Files)?;
+    // The stored servers do not include this host, which may be the only one.
+    let agent = own_client(layout, config).map_err(Mismatch::Files)?;
+    let peers = agent.read(Request::get("/v1/status/peers")).await.unwrap_or_default();
+    let servers = Servers::new(config, &layout.data, peers).map_err(Mismatch::Files)?;
     if line.named_among(servers.authorities().map_err(Mismatch::Files)?).is_none() {
         return Err(Mismatch::Servers(own));
     }
@@ -46,12 +62,29 @@ pub async fn check_invitation(layout: &Layout, line: &InvitationLine) -> Result<
             // The first server of another datacenter contacts the primary one.
             let may_be_first = config.server && *config.agent.mesh.primary_datacenter == *contacted;
             if contacted == config.datacenter || may_be_first {
+                print_error(format_args!(
+                    "Warning: no server has confirmed the role in this invitation. This host stays {own}."
+                ));
                 return Ok(());
             }
             format!("a host of {contacted}")
         }
     };
     if invited == own { Ok(()) } else { Err(Mismatch::Role { own, invited }) }
+}
+
+/// Checks a host whose agent has joined by itself into `joined`, and returns its configuration. Nothing is repaired there.
+pub async fn check_joined_agent(setup: &Setup, joined: &Layout) -> Result<Config, Mismatch> {
+    let mut flags = Flags { paths: vec![setup.layout.config.display().to_string()], ..Flags::default() };
+    at_start::add_join(&mut flags, joined);
+    let config = load(&flags).map_err(|errors| Mismatch::Files(errors.to_string()))?;
+    if let Origin::Invited(line) = &setup.origin {
+        check_invitation(joined, &config, line).await?;
+    }
+    report(
+        "This host is set up already, because its agent has joined by itself. `lictor dns install -apply` connects its resolver.",
+    );
+    Ok(config)
 }
 
 fn describe(is_server: bool, datacenter: &str) -> String {

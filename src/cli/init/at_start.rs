@@ -45,11 +45,11 @@ pub fn load_before_join(flags: &Flags) -> Option<Config> {
     load(&Flags { ignored_security, own_address: Some(Ipv4Addr::LOCALHOST.into()), ..flags.clone() }).ok()
 }
 
-/// Returns the directory with the configuration of an agent's join, if it has joined by itself.
-pub fn joined_directory(config: &Config) -> Option<PathBuf> {
+/// Returns the files of an agent's join, if it has joined by itself.
+pub fn joined_directory(config: &Config) -> Option<Layout> {
     let data = config.data_dir.clone()?;
     let layout = Layout { config: data.join(OWN_CONFIG), data };
-    (layout.host().is_some() && layout.file(CONFIG).exists()).then_some(layout.config)
+    layout.is_set_up().then_some(layout)
 }
 
 /// Joins if there is an invitation and the agent has not done that. Returns whether it has added the configuration of
@@ -124,7 +124,7 @@ pub async fn join(flags: &mut Flags, config: &Config) -> Result<bool, String> {
 }
 
 /// Adds the configuration of a join to the flags.
-fn add_join(flags: &mut Flags, layout: &Layout) {
+pub fn add_join(flags: &mut Flags, layout: &Layout) {
     flags.paths.insert(0, layout.config.display().to_string());
     flags.packaged_file = layout.host().and_then(|host| host.packaged_file);
 }

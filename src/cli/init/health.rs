@@ -45,7 +45,8 @@ pub async fn wait_until_healthy(
             ),
             Err(reason) => layout.standby().unwrap_or(reason),
         };
-        if Instant::now() >= deadline.max(start + HEALTH_WAIT) {
+        let is_final = reason.contains(Code::HostRemoved.row().summary);
+        if is_final || Instant::now() >= deadline.max(start + HEALTH_WAIT) {
             return Err(format!("the agent has not become a healthy member: {reason}"));
         }
         // A text with a time changes again and again.

@@ -10,10 +10,9 @@ use std::{
 use nix::libc;
 use serde::{Deserialize, Serialize};
 
-use crate::client::variable;
 use lictor_admission::secrets::{SECRETS_FILE, Stored};
 use lictor_config::{Config, Flags, load};
-use lictor_io::plain_text::read_small_text;
+use lictor_io::{host, plain_text::read_small_text};
 
 /// The directories of a host.
 #[derive(Clone)]
@@ -62,9 +61,7 @@ impl Layout {
     pub fn of_flag(directory: Option<PathBuf>) -> Result<Layout, String> {
         match directory.map(std::path::absolute).transpose().map_err(|error| format!("-dir: {error}"))? {
             Some(config) => Ok(Layout { data: config.join("data"), config }),
-            None if rustix::process::geteuid().is_root() => {
-                Ok(Layout { config: SYSTEM_CONFIG.into(), data: SYSTEM_DATA.into() })
-            }
+            None if rustix::process::geteuid().is_root() => Ok(Layout::of_system()),
             None => Err(format!("only root can write {SYSTEM_CONFIG}; use sudo, or -dir DIRECTORY")),
         }
     }
@@ -73,6 +70,20 @@ impl Layout {
     pub fn load(&self) -> Result<Config, String> {
         let flags = Flags { paths: vec![self.config.display().to_string()], ..Flags::default() };
         load(&flags).map_err(|errors| errors.to_string())
+    }
+
+    /// Returns the files of an agent that has joined by itself, with the data directory of this layout.
+    pub fn joined_by_agent(&self) -> Option<Layout> {
+        let layout = Layout { config: self.data.join(OWN_CONFIG), data: self.data.clone() };
+        layout.is_set_up().then_some(layout)
+    }
+
+    pub fn is_set_up(&self) -> bool {
+        self.host().is_some() && self.file(CONFIG).exists()
+    }
+
+    pub fn of_system() -> Layout {
+        Layout { config: SYSTEM_CONFIG.into(), data: SYSTEM_DATA.into() }
     }
 
     /// Returns what the agent waits for, if it has said so.
@@ -115,11 +126,11 @@ impl Layout {
 
     /// Returns the places of the files: those of `lictor init`, and those of an agent that has joined by itself.
     fn candidates() -> [Layout; 3] {
-        let (of_init, data) = match variable("LICTOR_DIR").map(PathBuf::from).or_else(volume) {
+        let (of_init, data) = match directory_in("LICTOR_DIR").or_else(volume) {
             Some(directory) => {
                 (Layout { data: directory.join("data"), config: directory.clone() }, directory)
             }
-            None => (Layout { config: SYSTEM_CONFIG.into(), data: SYSTEM_DATA.into() }, SYSTEM_DATA.into()),
+            None => (Layout::of_system(), SYSTEM_DATA.into()),
         };
         let of_agent = |data: PathBuf| Layout { config: data.join(OWN_CONFIG), data };
         [of_init, of_agent(data.clone()), of_agent(data.join(lictor_consul::data_dir::OWN))]
@@ -128,9 +139,13 @@ impl Layout {
 
 /// Returns the directory that the container image has instead of those of the system, unless one of those is in use.
 pub fn volume() -> Option<PathBuf> {
-    let volume = variable("LICTOR_VOLUME")?;
+    let volume = directory_in("LICTOR_VOLUME")?;
     let is_in_use = Path::new(SYSTEM_DATA).exists() || Path::new(SYSTEM_CONFIG).join(HOST).exists();
-    (!is_in_use).then(|| volume.into())
+    (!is_in_use).then_some(volume)
+}
+
+fn directory_in(variable: &str) -> Option<PathBuf> {
+    host::variable(variable).filter(|name| !name.is_empty()).map(PathBuf::from)
 }
 
 /// Returns what the agent has fetched from the servers. A file that cannot be read counts as empty.

@@ -3,6 +3,7 @@
 mod again;
 pub mod at_start;
 mod consul;
+mod flags;
 mod health;
 mod host_state;
 mod https;
@@ -20,11 +21,9 @@ pub mod user;
 use std::{
     io::IsTerminal,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::{Path, PathBuf},
-    time::Duration,
+    path::Path,
 };
 
-use clap::Args;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -42,9 +41,8 @@ use self::{
 use super::{
     client::{Client, Request, block_on},
     dns::install,
-    failure::{Failure, Outcome},
-    flags::parse_duration,
-    output::{OutputFormat, print_error, print_serialized, report},
+    failure::{Failure, Outcome, ResultExt},
+    output::{print_error, print_serialized, report},
 };
 use lictor_admission::{
     InvitationLine,
@@ -54,55 +52,7 @@ use lictor_catalog::HostRole;
 use lictor_config::{AddressSource, Config, Flags, UNPROTECTED_KEY, load, parse_flags};
 use lictor_io::{atomic_file, host, net::reachable_address};
 
-#[derive(Args)]
-pub struct Init {
-    /// invitation from `lictor invite`, or - to read it from standard input; without one, this host is the first server
-    invitation: Vec<String>,
-    /// file with the invitation (default: that in $LICTOR_INVITATION)
-    #[arg(long, value_name = "FILE")]
-    invitation_file: Option<String>,
-    /// fail without an invitation, instead of creating a datacenter; a host that is set up needs none
-    #[arg(long, conflicts_with_all = ["datacenter", "restore"])]
-    join: bool,
-    /// keep trying for this long until the servers answer, such as 10m
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    wait: Option<Duration>,
-    /// address at which other agents reach this one (default: the agent chooses one, and follows changes)
-    #[arg(long, value_name = "ADDRESS")]
-    bind: Option<IpAddr>,
-    /// for a server behind NAT: address at which other datacenters reach it
-    #[arg(long, value_name = "ADDRESS")]
-    advertise_wan: Option<IpAddr>,
-    /// address to listen on for DNS and HTTP (default 127.0.0.1)
-    #[arg(long, value_name = "ADDRESS")]
-    client: Option<IpAddr>,
-    /// name of this node (default: the host name)
-    #[arg(long, value_name = "NAME")]
-    node: Option<String>,
-    /// for the first server: name of the datacenter (default dc1)
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["invitation", "invitation_file"])]
-    datacenter: Option<String>,
-    /// for the first server: snapshot of a datacenter that has lost all its servers
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["invitation", "invitation_file"])]
-    restore: Option<PathBuf>,
-    /// configuration file or directory of a stopped client agent of Consul, whose settings and services this host takes over; repeatable
-    #[arg(long, value_name = "PATH")]
-    from_consul: Vec<String>,
-    /// put all files into this directory, which needs no root; starts no unit, and leaves the resolver alone
-    #[arg(long, value_name = "DIRECTORY")]
-    dir: Option<PathBuf>,
-    /// leave the DNS resolver of this host alone
-    #[arg(long)]
-    no_dns: bool,
-    /// do not serve the API over HTTPS at the address of this agent
-    #[arg(long)]
-    no_https: bool,
-    /// on a host that is set up: turn HTTPS on, which restarts the agent
-    #[arg(long, conflicts_with = "no_https")]
-    https: bool,
-    #[command(flatten)]
-    output: OutputFormat,
-}
+pub use flags::Init;
 
 /// The output of `-format json`.
 #[derive(Serialize)]
@@ -112,6 +62,12 @@ struct Summary {
     node: String,
     datacenter: String,
     server: bool,
+}
+
+impl Summary {
+    fn new(config: Config, changed: bool) -> Summary {
+        Summary { changed, node: config.node_name, datacenter: config.datacenter, server: config.server }
+    }
 }
 
 /// Maximum number of lines on standard input. Further ones are not read.
@@ -132,6 +88,10 @@ async fn run(flags: &Init) -> Result<Summary, Failure> {
     let has_unit = is_system && unit::has_systemd();
     let connects_dns = is_system && !flags.no_dns;
     let mut setup = plan(flags).map_err(failed)?;
+    if let Some(joined) = setup.layout.joined_by_agent() {
+        let config = again::check_joined_agent(&setup, &joined).await.context("Error")?;
+        return Ok(Summary::new(config, false));
+    }
     let before = setup.check().map_err(failed)?;
     check_origin(&setup, flags, before.is_some()).await.map_err(failed)?;
     let former_state = HostState::read(&setup.layout, has_unit).await;
@@ -195,15 +155,14 @@ async fn run(flags: &Init) -> Result<Summary, Failure> {
             install::connect_host(client).await.map_err(|error| failed(format!("{}\n{kept}", error.text)))?;
     }
     report(next_steps(&setup, is_system, is_running, connects_dns));
-    let Config { node_name, datacenter, server, .. } = setup.layout.load().map_err(failed)?;
-    Ok(Summary { changed, node: node_name, datacenter, server })
+    Ok(Summary::new(setup.layout.load().map_err(failed)?, changed))
 }
 
 /// Checks the invitation, or the lack of one, before anything changes. With `-wait`, a new host waits here for its servers.
 async fn check_origin(setup: &Setup, flags: &Init, is_new: bool) -> Result<(), String> {
     match (&setup.origin, is_new) {
         (Origin::Invited(line), false) => {
-            again::check_invitation(&setup.layout, line).await.map_err(|mismatch| mismatch.to_string())
+            again::check_invitation(&setup.layout, &setup.layout.load()?, line).await.map_err(|mismatch| mismatch.to_string())
         }
         (Origin::Invited(line), true) if flags.wait.is_some() => {
             reach::wait_for_servers(line, setup.bind(), setup.deadline).await
@@ -223,7 +182,12 @@ async fn check_origin(setup: &Setup, flags: &Init, is_new: bool) -> Result<(), S
 
 fn plan(flags: &Init) -> Result<Setup, String> {
     let layout = Layout::of_flag(flags.dir.clone())?;
+    // A script may have deleted its invitation after the first run.
+    let is_optional = flags.join && (layout.is_set_up() || layout.joined_by_agent().is_some());
     let invitation = match &flags.invitation[..] {
+        [] if is_optional && flags.invitation_file.as_ref().is_some_and(|path| !Path::new(path).exists()) => {
+            None
+        }
         [] => at_start::given(flags.invitation_file.as_deref())?,
         [word] if word == "-" => Some(read_input()),
         [word] if !word.contains("lictor1-") && Path::new(word).is_file() => {
@@ -231,6 +195,7 @@ fn plan(flags: &Init) -> Result<Setup, String> {
         }
         words => Some(words.join(" ")),
     };
+    let invitation = invitation.filter(|text| !(is_optional && text.trim().is_empty()));
     let consul = match (&flags.from_consul[..], &invitation) {
         ([], _) => None,
         (_, None) => return Err("-from-consul needs an invitation from `lictor invite`".into()),
@@ -391,8 +356,11 @@ async fn start(layout: &Layout, has_unit: bool, deadline: Instant) -> Result<Opt
     let client = own_client(layout, &config)?;
     if has_unit {
         unit::write().await?;
+        let was_running = unit::show("ActiveState").await.trim() == "active";
         unit::start().await?;
-        report("Started lictor.service.");
+        if !was_running {
+            report("Started lictor.service.");
+        }
     } else if client.send(Request::get("/v1/status/leader")).await.is_err() {
         return Ok(None);
     }

@@ -114,6 +114,7 @@ async fn run(mut flags: Reset) -> Result<(), String> {
     let mut layout = Layout::of_flag(flags.dir.clone())?;
     if layout.config.ends_with(OWN_CONFIG) && layout.file("../format").exists()
         || layout.file(OWN_CONFIG).join(HOST).exists()
+        || layout.joined_by_agent().is_some()
     {
         return Err("this agent has joined by itself; stop it, empty its data directory, and run `lictor remove` on another host".into());
     }

@@ -44,7 +44,7 @@ for tree in $TREES; do
     echo $$ >"$tree/$GROUP/cgroup.procs"
 done
 exec systemd-nspawn -q -b -D "$ROOT" -M "$NAME" --register=no --keep-unit --network-namespace-path="/run/netns/$NETNS" \
-    --capability=CAP_NET_ADMIN --resolv-conf=off --timezone=off --link-journal=no --console=passive --bind-ro="$PACKAGES:/packages""#;
+    --capability=CAP_NET_ADMIN --resolv-conf=off --timezone=off --link-journal=no --console=read-only --bind-ro="$PACKAGES:/packages""#;
 
 impl Lab {
     /// Runs a test in namespaces of its own, unless something is missing for that.

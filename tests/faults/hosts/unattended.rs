@@ -26,6 +26,14 @@ fn hosts_join_from_user_data_and_from_the_unit_of_the_package() {
         elm.wait_for("lictor members | grep elm", "client");
         elm.wait_for("lictor status", "healthy");
 
+        assert!(
+            elm.sh("lictor validate; lictor init -join -format json")
+                .success()
+                .contains("\"Changed\": false")
+        );
+        let invalid = elm.sh("echo 'service { nme = 1 }' >/etc/lictor.d/b.hcl; ! lictor validate").success();
+        assert!(invalid.contains("b.hcl") && !invalid.contains("acl.enabled"), "{invalid}");
+
         // The machine boots while its server is down.
         let example =
             |name: &str| fs::read_to_string(repository().join("examples/first-boot").join(name)).unwrap();
