@@ -153,11 +153,7 @@ const COPY_PAUSE: Duration = Duration::from_millis(50);
 /// The program is unknown or needs no token, or the agent refuses a request.
 pub async fn create_secret(client: &Client, program: &str, reuses: bool) -> Result<String, Failure> {
     let grant = Grant::parse(program)?.ok_or_else(|| Failure::new(needs_no_token(program)))?;
-    let earlier = if reuses { grant.find(client, None, false).await? } else { None };
-    let response = match earlier {
-        Some(response) => response,
-        None => grant.create(client, json!({})).await?,
-    };
+    let (response, _) = grant.provide(client, json!({}), reuses).await?;
     let token: Value = response.read().context("Error reading the token")?;
     let secret = token["SecretID"].as_str().map(String::from);
     secret.ok_or_else(|| Failure::new("Error reading the token: it has no secret"))
@@ -228,8 +224,36 @@ impl Grant {
         Ok(Some(Grant { program, name: name.into() }))
     }
 
+    /// Returns a token with these fields, and whether it is new. With `reuses`, an earlier one serves if it fits.
+    pub async fn provide(
+        &self,
+        client: &Client,
+        token: Value,
+        reuses: bool,
+    ) -> Result<(Response, bool), Failure> {
+        let find = || self.find(client, token["Description"].as_str(), token["Local"] == true);
+        if reuses && let Some(earlier) = find().await? {
+            return Ok((earlier, false));
+        }
+        let created = self.create(client, token.clone()).await?;
+
+        // Commands that run at the same time all keep the oldest of their tokens.
+        let accessor = |response: &Response| {
+            response.read::<ListedToken>().map(|token| token.accessor).context("Error reading the token")
+        };
+        if reuses
+            && let Some(oldest) = find().await?
+            && accessor(&oldest)? != accessor(&created)?
+        {
+            let request = Request::delete(format!("{}/{}", Kind::Token.path(), accessor(&created)?));
+            client.ok(request).await.context("Error deleting a duplicate token")?;
+            return Ok((oldest, false));
+        }
+        Ok((created, true))
+    }
+
     /// Returns the oldest token that [`Grant::create`] has made with this description, unless its rights were changed.
-    pub async fn find(
+    async fn find(
         &self,
         client: &Client,
         description: Option<&str>,
@@ -252,7 +276,7 @@ impl Grant {
     }
 
     /// Creates a token with these fields and the policy of the program. Returns once this datacenter has the token.
-    pub async fn create(&self, client: &Client, mut token: Value) -> Result<Response, Failure> {
+    async fn create(&self, client: &Client, mut token: Value) -> Result<Response, Failure> {
         self.provide_policy(client).await?;
         append(&mut token, vec![("Policies", vec![json!({ "Name": self.policy_name() })])]);
         if token["Description"].is_null() {

@@ -208,15 +208,7 @@ async fn create_for_program(
     reuses: bool,
     format: &Format,
 ) -> Outcome {
-    let earlier = match reuses {
-        true => grant.find(client, body["Description"].as_str(), body["Local"] == true).await?,
-        false => None,
-    };
-    let is_new = earlier.is_none();
-    let response = match earlier {
-        Some(response) => response,
-        None => grant.create(client, body).await?,
-    };
+    let (response, is_new) = grant.provide(client, body, reuses).await?;
     let mut token: Map<String, Value> = response.read().context("Error reading the token")?;
     if reuses && format.is_json() {
         token.insert("Changed".into(), is_new.into());

@@ -2,6 +2,8 @@
 
 use std::{
     collections::BTreeSet,
+    fs::{File, TryLockError},
+    io,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -9,6 +11,7 @@ use std::{
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     client::{Client, Request, Response, if_found},
@@ -92,6 +95,7 @@ struct Kept {
     invitation: Invitation,
 }
 
+const CLOCK_DIFFERENCE: Duration = Duration::from_secs(60);
 const CREATING: &str = "Error creating the invitation";
 const LISTING: &str = "Error listing the invitations";
 
@@ -177,6 +181,12 @@ async fn revoke(client: &Client, id: &str) -> Outcome {
 /// Makes sure that a file has a usable invitation with these terms, and that its former one cannot be used besides.
 async fn keep_in_file(client: &Client, flags: &Invite, terms: &Terms, path: &Path) -> Result<Kept, Failure> {
     let ttl = parse_duration(&flags.ttl).context("-ttl")?;
+    if path == Path::new("-") {
+        return Err(Failure::new(
+            "-output: found -; expected a file. Without this flag, the invitation is printed",
+        ));
+    }
+    let _lock = lock_directory_of(path).await.context(&format!("-output: {}", path.display()))?;
     let path = check_output(path).context("-output")?;
     let stored = atomic_file::read(&path).context("-output")?.unwrap_or_default();
     let mut former = None;
@@ -188,6 +198,7 @@ async fn keep_in_file(client: &Client, flags: &Invite, terms: &Terms, path: &Pat
         former = open.into_iter().find(|open| open.id == id);
         let fits = |open: &mut Invitation| {
             open.has(terms)
+                && open.uses <= flags.uses as usize
                 && open.lasts(ttl)
                 && open.ephemeral == flags.ephemeral
                 && line.dns_name == flags.dns_name
@@ -208,6 +219,24 @@ async fn keep_in_file(client: &Client, flags: &Invite, terms: &Terms, path: &Pat
     Ok(Kept { changed: true, invitation })
 }
 
+/// Lets commands that write the same file take turns. The file itself cannot be locked, because it is replaced.
+async fn lock_directory_of(path: &Path) -> io::Result<File> {
+    const WAIT: Duration = Duration::from_secs(60);
+    const PAUSE: Duration = Duration::from_millis(20);
+    let directory = File::open(std::path::absolute(path)?.with_file_name(""))?;
+    let deadline = Instant::now() + WAIT;
+    loop {
+        match directory.try_lock() {
+            Err(TryLockError::WouldBlock) if Instant::now() < deadline => sleep(PAUSE).await,
+            Err(TryLockError::WouldBlock) => {
+                return Err(io::Error::other("another program has locked its directory"));
+            }
+            // Some file systems have no locks.
+            Ok(()) | Err(TryLockError::Error(_)) => return Ok(directory),
+        }
+    }
+}
+
 impl Invitation {
     fn has(&self, terms: &Terms) -> bool {
         let has_services = BTreeSet::from_iter(&self.services) == BTreeSet::from_iter(&terms.services);
@@ -215,9 +244,12 @@ impl Invitation {
     }
 
     /// Returns whether a host can use this for at least half of `ttl`, so that a script has time to hand it out.
+    /// It must not last longer than `ttl` either, except by a difference between the clocks.
     fn lasts(&self, ttl: Duration) -> bool {
         let end = chrono::DateTime::parse_from_rfc3339(&self.expiration_time);
-        !self.servers_removed && end.is_ok_and(|end| end >= clock::utc() + ttl / 2)
+        let now = clock::utc();
+        !self.servers_removed
+            && end.is_ok_and(|end| end >= now + ttl / 2 && end <= now + ttl + CLOCK_DIFFERENCE)
     }
 }
 
