@@ -13,7 +13,7 @@ use crate::{
 /// The gossip tag of an agent that runs in the sandbox.
 pub const SANDBOX_TAG: &str = "sandbox";
 /// What the sandbox does to the programs that an agent starts, and how to loosen it.
-pub const SANDBOX: &str = "the sandbox of lictor.service, which by default has its own /tmp, hides /home, makes other files read-only, and stops sudo, ping and Node.js; to loosen it, add lines of examples/systemd/programs.conf with `sudo systemctl edit lictor`";
+pub const SANDBOX: &str = "the sandbox of lictor.service, which by default has its own /tmp, hides /home, makes other files read-only, and stops sudo, ping and Node.js; to loosen it, add lines of examples/systemd/programs.conf (with the package, in /usr/share/doc/lictor) with `sudo systemctl edit lictor`";
 
 /// Returns whether this process belongs to `lictor.service`.
 pub fn is_in_sandbox() -> bool {

@@ -25,7 +25,8 @@ pub fn explain(error: &io::Error, protocol: &str, addr: SocketAddr) -> String {
             let holders = holders(protocol, addr);
             let Some(first) = holders.first() else { return String::new() };
             let all: Vec<String> = holders.iter().map(Holder::to_string).collect();
-            let name = first.process.as_ref().map_or("", |(_, name)| name);
+            // Only root sees the processes of others, but most resolvers run as a user with their own name.
+            let name = first.process.as_ref().map_or(&first.user, |(_, name)| name);
             format!(". It is used by {}; {}", all.join(", "), advice(name))
         }
         io::ErrorKind::PermissionDenied => format!(
@@ -84,7 +85,7 @@ impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.process {
             Some((pid, name)) => write!(f, "{name} (pid {pid}, user {})", self.user),
-            None => write!(f, "a process of user {} (run this as root to see which)", self.user),
+            None => write!(f, "a process of user {} (`sudo ss -lntup` shows which)", self.user),
         }
     }
 }

@@ -50,7 +50,7 @@ pub async fn locate(client: &Client, own_node: &str, id: &str) -> Option<String>
     if instances.len() > NAMED_MAX {
         named.push(format!("and {} more", instances.len() - NAMED_MAX));
     }
-    Some(format!("This host is {own_node}. The service {service} has {}. {advice}.", named.join(", ")))
+    Some(format!("This host is {own_node}. Instances of {service}: {}. {advice}.", named.join(", ")))
 }
 
 /// Returns the service of an instance. The API finds an ID only through its checks, so otherwise the names decide.

@@ -15,7 +15,7 @@ use crate::{
 
 #[derive(Args)]
 pub struct SetConfig {
-    /// remove failed servers when a new server joins
+    /// remove failed servers from the Raft peers automatically
     #[arg(long)]
     cleanup_dead_servers: Option<bool>,
     /// time without contact to the leader after which a server is unhealthy

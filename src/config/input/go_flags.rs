@@ -19,6 +19,8 @@ pub enum FlagError {
     Value { argument: String, value: String, fault: String },
     #[error("Too many arguments (expected {expected}, got {found}){hint}")]
     TooMany { expected: String, found: usize, hint: &'static str },
+    #[error("{0} cannot be combined with {1}")]
+    Conflict(String, String),
     /// The user requested help.
     #[error("help requested")]
     Help,
@@ -50,6 +52,9 @@ pub fn parse(
             Some(flag) => format!("flag -{flag}"),
             None => argument,
         };
+        if let Some(other) = error.get(ContextKind::PriorArg) {
+            return FlagError::Conflict(argument, other.to_string().replace("--", "-"));
+        }
         let fault = match (error.source(), error.get(ContextKind::ValidValue)) {
             (Some(source), _) if source.is::<ParseIntError>() => {
                 "parse error: expected a whole number".into()

@@ -51,7 +51,13 @@ const LABEL_BYTES_MAX: usize = 63;
 /// Returns what to write instead, if a file has the keys of a registration at its top level.
 fn advice_for_request_body(tree: &[Member]) -> Option<&'static str> {
     let has_any = |keys: &[&str]| tree.iter().any(|member| keys.contains(&&*member.key.to_lowercase()));
-    if !has_any(&["name"]) || has_any(&["service", "services"]) {
+    let names_service = |member: &Member| {
+        member.key.eq_ignore_ascii_case("service")
+            && matches!(member.value.kind, lictor_catalog::syntax::Kind::Text(_))
+    };
+    if tree.iter().any(names_service) {
+        Some(r#"in a file, write {"service": {"name": …, "port": …}}"#)
+    } else if !has_any(&["name"]) || has_any(&["service", "services"]) {
         None
     } else if has_any(&["interval", "ttl"]) {
         Some(r#"in a file, wrap it as {"check": {…}}"#)

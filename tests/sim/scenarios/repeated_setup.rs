@@ -76,7 +76,10 @@ fn init_accepts_each_invitation_for_its_own_role_and_spends_none() {
     assert_fails(run(&mut fir.init(&[&expired])), "set up already as a client agent of dc2");
 
     fs::set_permissions(ash.folder.join("secrets.hcl"), fs::Permissions::from_mode(0o644)).unwrap();
-    assert_eq!(parsed(run(&mut ash.init(&["-join", "-format=json"])))["Changed"], true);
+    assert_eq!(
+        parsed(run(&mut ash.init(&["-join", "-invitation-file=gone", "-format=json"])))["Changed"],
+        true
+    );
     ash.stop();
     oak.run(&["remove", "ash"]).success();
     assert_fails(run(&mut ash.init(&[&invitations[1].1])), "was removed");
@@ -152,7 +155,7 @@ fn repeated_commands_leave_no_further_secret() {
         assert_eq!(Vec::from_iter(open_invitations(&oak).iter().map(|open| &open["ID"])), [&kept["ID"]]);
         kept["Changed"] == true
     };
-    for flag in ["-server", "-services=web,db", "-ephemeral", "-client"] {
+    for flag in ["-server", "-services=web,db", "-ephemeral", "-ttl=9h", "-uses=5", "-client"] {
         assert!(invite(flag) && !invite(flag), "{flag}");
     }
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -160,6 +163,16 @@ fn repeated_commands_leave_no_further_secret() {
     assert!(invite("-client"));
     let _ash = Site::joined("ash", &["-invitation-file", path.to_str().unwrap()]);
     assert!(invite("-client"));
+    let run_three_at_once = |words: &[&str]| {
+        for mut process in [words; 3].map(|words| Process::start(&mut oak.command(words))) {
+            assert_eq!(process.exit_code(), Some(0), "{}", process.log());
+        }
+    };
+    run_three_at_once(&["invite", "-server", &output]);
+    assert_eq!(open_invitations(&oak).len(), 1);
+    run_three_at_once(&["acl", "token", "create", "-for=watch:web", "-reuse"]);
+    assert_eq!(oak.run(&["acl", "token", "list"]).success().matches("for watch:web").count(), 1);
+    assert_fails(oak.run(&["invite", "-client", "-server"]), "flag -client cannot be combined with -server");
     folder.write("invitation", "notes");
     assert_fails(oak.run(&["invite", &output]), "is not replaced");
 
@@ -204,6 +217,7 @@ fn file_that_needs_a_reload_is_named() {
             r#"{"Name": "db", "Port": 5432, "Check": {"TCP": "db:5432", "Interval": "10s"}}"#,
             r#"wrap it as {"service""#,
         ),
+        (r#"{"ID": "db", "Service": "db", "Port": 5432}"#, r#"write {"service""#),
         (r#"{"Name": "disk", "TTL": "10s"}"#, r#"wrap it as {"check""#),
         (r#"{"check": {"name": "db", "tcp": "db:5432", "interval": 10}}"#, r#"such as "10s""#),
     ] {
@@ -225,10 +239,10 @@ fn wrong_names_and_hosts_get_the_right_ones() {
     for id in ["b7", "billing", "biling"] {
         assert_fails(
             oak.run(&["maint", "-enable", "-service", id]),
-            "The service billing has b7 on ash. Run this on the host",
+            "Instances of billing: b7 on ash. Run this on the host",
         );
     }
-    assert_fails(ash.run(&["maint", "-enable", "-service=billing"]), "has b7 on ash. Pass the ID");
+    assert_fails(ash.run(&["maint", "-enable", "-service=billing"]), "b7 on ash. Pass the ID");
 
     for verb in ["create", "check"] {
         assert!(oak.run(&["intention", verb, "web", "biling"]).success().contains("did you mean billing?"));
