@@ -1,5 +1,5 @@
 ---
-- name: Install lictor
+- name: Install lictor and the services
   hosts: servers:clients
   become: true
   tasks:
@@ -11,6 +11,19 @@
         path: /etc/lictor.d/secrets.hcl
         get_checksum: false
       register: lictor_secrets
+
+    - name: Define the service
+      ansible.builtin.copy:
+        src: web.hcl
+        dest: /etc/lictor.d/web.hcl
+        mode: "644"
+        validate: lictor validate -config-format hcl %s
+
+    - name: Load the files that have changed, if the agent runs
+      ansible.builtin.shell: if systemctl -q is-active lictor; then lictor reload -format json; fi
+      when: lictor_secrets.stat.exists
+      register: lictor_reload
+      changed_when: lictor_reload.stdout != '' and (lictor_reload.stdout | from_json).Changed
 
 - name: Set up the first server
   hosts: servers[0]
@@ -44,21 +57,18 @@
     - name: Join
       ansible.builtin.import_tasks: tasks/join.yml
 
-- name: Register the services
+- name: Check the result
   hosts: servers:clients
   become: true
   tasks:
-    - name: Copy the definition
-      ansible.builtin.copy:
-        src: web.hcl
-        dest: /etc/lictor.d/web.hcl
-        mode: "644"
-        validate: lictor validate -config-format hcl %s
-
-    - name: Load the files that have changed
-      ansible.builtin.command: lictor reload -format json
-      register: lictor_reload
-      changed_when: lictor_reload.rc == 0 and (lictor_reload.stdout | from_json).Changed
+    - name: Compare the host with the inventory
+      ansible.builtin.assert:
+        that:
+          - (lictor_init.stdout | from_json).Server == ('servers' in group_names)
+          - (lictor_init.stdout | from_json).Datacenter == lictor_datacenter
+        fail_msg: This host has another role or datacenter. To change that, run `sudo lictor reset` there first.
+        quiet: true
+      when: not ansible_check_mode
 
     - name: Wait until lictor is healthy
       ansible.builtin.command: lictor status -lictor-only -wait 2m

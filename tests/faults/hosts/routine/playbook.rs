@@ -52,6 +52,9 @@ fn playbook_sets_two_datacenters_up_twice_and_upgrades_them_without_a_failed_req
         assert_eq!(fleet.hosts[0].sh("lictor invite -list -format json").success().trim(), "[]");
         assert_eq!(on_each(&fleet.hosts, PROCESS), processes);
 
+        let moved = play(&format!("{set_up} --limit fir -e lictor_datacenter=dc1"), &mut fleet.hosts);
+        assert_fails(&moved, &["has another role or datacenter"]);
+
         // Each answer has one address, as in the benchmark.
         on_each(
             &fleet.hosts,
