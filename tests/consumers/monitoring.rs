@@ -103,7 +103,7 @@ fn names_in(text: &str) -> BTreeSet<&str> {
 
 /// The datacenter has a server and a client agent, because some metrics exist on one of them only.
 #[test]
-fn metrics_in_the_example_and_its_documentation_exist() {
+fn metrics_in_the_example_exist() {
     let folder = certificate::create(&["-server"]);
     let tls = format!(
         r#"ports {{ https = 8501 }}
@@ -118,11 +118,9 @@ fn metrics_in_the_example_and_its_documentation_exist() {
     ask(server.dns(), "web.service.consul.", RecordType::A);
 
     let (alerts, dashboard) = (example("alerts.yml"), example("dashboard.json"));
-    let page = fs::read_to_string("docs/reference/metrics.md").unwrap();
     let mut used = names_in(&alerts);
     assert!(used.len() > 10, "{used:?}");
     used.extend(names_in(&dashboard));
-    used.extend(names_in(&page));
     // These need a second datacenter.
     used.retain(|name| !name.starts_with("lictor_datacenter_"));
     // This needs scheduled backups, and the other is a key of Prometheus. `prometheus.rs` runs the dashboard with backups.
