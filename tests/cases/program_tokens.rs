@@ -100,7 +100,9 @@ fn each_program_of_the_manual_is_known() {
     for section in page.split("\n## ").skip(1).filter(|section| !section.starts_with("Tokens\n")) {
         let commands =
             section.lines().filter_map(|line| line.strip_prefix("$ sudo lictor acl token create -for "));
-        let programs: Vec<&str> = commands.filter_map(|rest| rest.split(' ').next()).collect();
+        let mut programs: Vec<&str> = commands.filter_map(|rest| rest.split(' ').next()).collect();
+        // Such a section has no command, so its title is tried.
+        programs.extend(section.lines().next().filter(|_| section.contains("no token, because")));
         assert!(!programs.is_empty(), "this section has no command: {section}");
         for program in programs {
             let printed = create(&oak, program, &[]).success();

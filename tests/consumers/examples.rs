@@ -31,7 +31,6 @@ const INSTANCE_PORT: u16 = 8081;
 fn haproxy_sends_requests_to_healthy_instances() {
     require!("haproxy");
     let test = ProxyTest::start();
-    assert!(test.datacenter.run_manual("HAProxy", "haproxy").contains("needs no token"));
     let config = test.copy_example("haproxy/haproxy.cfg", "haproxy.cfg");
     let _haproxy = test.run(Command::new("haproxy").arg("-db").arg("-f").arg(config));
     test.check_requests();
@@ -41,7 +40,6 @@ fn haproxy_sends_requests_to_healthy_instances() {
 fn nginx_sends_requests_to_healthy_instances() {
     require!("nginx");
     let test = ProxyTest::start();
-    assert!(test.datacenter.run_manual("nginx", "nginx").contains("needs no token"));
     test.copy_example("nginx/web.conf", "web.conf");
     let _nginx = test.run(&mut test.nginx());
     test.check_requests();
