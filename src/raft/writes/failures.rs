@@ -19,7 +19,7 @@ enum Cause {
 impl Raft {
     /// Returns whether this server cannot store the entries of its leader, because its disk is full or hangs.
     pub fn cannot_follow(&self) -> bool {
-        self.is_disk_exhausted() || self.log.activity().hangs()
+        self.is_disk_exhausted() || self.log.activity().hangs() && !self.is_leader()
     }
 
     /// Returns why this server cannot write, if its disk hangs, or if it leads and no other server could replace it.
