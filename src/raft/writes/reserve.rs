@@ -6,7 +6,7 @@
 //! | space of a majority | commands that are written |
 //! |---|---|
 //! | enough | all |
-//! | only the reserve | changes of health, and removals |
+//! | only the reserve | changes of health, removals, and the secrets of hosts |
 //! | none | none |
 
 use std::{collections::BTreeMap, time::Duration};
@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use crate::{ServerId, messaging::messages::Receiver, storage::disk_space::Space};
 use lictor_catalog::{
-    AclWrite, Catalog, Check, Command, HostWrite, KvVerb, Node, Op, QueryWrite, Register, Restore, RowVerb,
-    SERF_HEALTH, Service, SessionWrite, Status, fold,
+    AclRow, AclWrite, Catalog, Check, Command, HostWrite, KvVerb, Node, Op, QueryWrite, Register, Restore,
+    RowVerb, SERF_HEALTH, Service, SessionWrite, Status, fold,
 };
 
 /// The disk space that other servers have reported in their responses.
@@ -53,7 +53,7 @@ impl SpaceReports {
     }
 }
 
-/// Returns whether a command may use the reserve, because it only changes health or removes something.
+/// Returns whether a command may use the reserve, because it changes health or a host's secrets, or removes something.
 pub(crate) fn may_use_reserve(command: &Command, catalog: &Catalog) -> bool {
     match command {
         Command::Permitted { command, .. } => may_use_reserve(command, catalog),
@@ -71,7 +71,11 @@ pub(crate) fn may_use_reserve(command: &Command, catalog: &Catalog) -> bool {
                 !matches!(verb, RowVerb::Set | RowVerb::Cas)
             }
         }),
-        Command::Acl(AclWrite::Copy { rows, .. }) => rows.is_empty(),
+        // During a rotation, a host gets the new gossip key only once its datacenter has its new token.
+        Command::Acl(AclWrite::Copy { rows, .. }) => {
+            rows.is_empty()
+                || rows.iter().any(|row| matches!(row, AclRow::Token(token) if token.host.is_some()))
+        }
         Command::Host(write) => {
             matches!(
                 **write,

@@ -16,6 +16,7 @@ scenarios![
     repeated_rotation_ends_the_local_tokens_of_another_datacenter,
     restore_in_a_second_datacenter_keeps_the_current_hosts,
     rotation_outlasts_a_full_disk_an_old_file_and_an_interruption,
+    rotation_keeps_the_hosts_of_a_datacenter_with_almost_full_disks,
     removal_that_ends_a_quorum_needs_force,
     forced_removal_revokes_a_server_that_the_quorum_needs,
     backup_without_the_token_of_its_server_is_restored,
@@ -133,6 +134,19 @@ fn rotation_outlasts_a_full_disk_an_old_file_and_an_interruption() {
     machine(&ash.address.to_string()).disk.set_free_bytes(None);
     let fir = Site::joined("fir", &[&invitation]);
     ash.wait_for_name(WEB, &[&oak, &ash, &fir]);
+}
+
+/// Found by the seed 810704 of `random::faults`.
+fn rotation_keeps_the_hosts_of_a_datacenter_with_almost_full_disks() {
+    let oak = Site::joined("oak", &[]);
+    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    let fir = Site::joined("fir", &[&oak.invite(&["-client", "-datacenter=dc2"])]);
+    sleep(20);
+    machine(&far.address.to_string()).disk.set_free_bytes(Some(8 << 20));
+    far.wait_for_problem(&["disk"]);
+    let _rotation = Process::start(&mut oak.command(&["rotate", "-yes"]));
+    watch_name(&[&far, &fir], WEB, &[&far, &fir], 90);
+    assert!(fir.log().contains("step=Replace"), "{}", fir.log());
 }
 
 fn removal_that_ends_a_quorum_needs_force() {
