@@ -75,12 +75,8 @@ pub fn answer(
     {
         return Box::pin(std::future::ready(Status::permission_denied(reason).into_http()));
     }
-    // Servers of other datacenters may ask who this server is, so that both can report the mistake.
-    if request.uri().path() != DESCRIBE
-        && let (Some(own), Some(header)) = (handler.identity(), request.headers().get(ServerIdentity::HEADER))
-        && let Err(text) = own.check(header)
-    {
-        return Box::pin(std::future::ready(Status::permission_denied(text).into_http()));
+    if let Err(status) = check_datacenter(&*handler, &request) {
+        return Box::pin(std::future::ready(status.into_http()));
     }
     let work = match request.uri().path() {
         PING => return unary(request, |Empty {}| Box::pin(std::future::ready(Ok(Empty {})))),
@@ -132,6 +128,19 @@ pub fn answer(
     };
     let response = in_own_task(tasks, work);
     Box::pin(async { response.await.unwrap_or_else(Status::into_http) })
+}
+
+/// Checks that this server belongs to the datacenter for which a request is meant.
+fn check_datacenter(handler: &dyn Handler, request: &Request<Incoming>) -> Result<(), Status> {
+    let Some(header) = request.headers().get(ServerIdentity::HEADER) else { return Ok(()) };
+    match (handler.identity(), request.uri().path()) {
+        // Servers of other datacenters may ask who this server is, so that both can report the mistake.
+        (_, DESCRIBE) => Ok(()),
+        (Some(own), _) => own.check(header).map_err(Status::permission_denied),
+        // These requests would wait for a leader, which may be that of a new, empty datacenter.
+        (None, HTTP | NODE | PROPOSE | SIGN | TOKEN) => Err(Failure::NoLeader.into()),
+        (None, _) => Ok(()),
+    }
 }
 
 /// Starts a task, which is cancelled with its call.

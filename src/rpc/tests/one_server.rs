@@ -55,7 +55,9 @@ async fn servers_of_another_datacenter_are_rejected() {
     server.set_identity(identity(1, "örn\n"));
     let propose =
         async |client: &Client| client.propose(&register("web", ""), &Secret::default()).await.map(drop);
-    assert_eq!(propose(&server).await, Ok(()), "the other server does not belong to a datacenter yet");
+    let early = propose(&server.at(running.address)).await;
+    assert_eq!(early, Err(CallError::NoLeader), "the other server may still join another datacenter");
+    assert!(memory.take_log().is_empty());
     *memory.identity.lock().unwrap() = Some(Arc::new(identity(1, "oak")));
     assert_eq!((propose(&client).await, propose(&server).await), (Ok(()), Ok(())));
     *memory.identity.lock().unwrap() = Some(Arc::new(identity(2, "oak")));
