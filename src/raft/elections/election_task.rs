@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     election::{Action, PreVote, Status, Voters},
-    progress::{Observation, Obstacle},
+    progress::{Observation, Obstacle, SLOW_SYNC},
     resignation::yield_to,
     slow_election::SlowElection,
     trial,
@@ -241,6 +241,7 @@ impl ElectionTask {
             applied,
             is_next_committed: self.has_majority_after(applied, term),
             writing_for: self.log.activity().writing_for(),
+            is_disk_slow: self.log.activity().is_slower_than(SLOW_SYNC),
             lacks_descriptors: !has_free_descriptor(),
         };
         let needs_trial =
@@ -249,7 +250,7 @@ impl ElectionTask {
         if let Some(progress) = self.network.election().progress(term) {
             let now = Instant::now();
             progress.check_ended(result, start, now);
-            self.freshness.set_stuck(progress.successor_trial(false, now).is_some(), now);
+            self.freshness.set_stuck(progress.is_stuck(now), now);
         }
     }
 
@@ -267,7 +268,7 @@ impl ElectionTask {
         Box::pin(trial::run(&self.network, &self.log, &self.space, &self.electorate(), limit)).await
     }
 
-    /// Returns the time limit of the trial for which a heartbeat of this term asks, if this leader cannot commit.
+    /// Returns the time limit of the trial for which a heartbeat of this term asks, if this leader should be replaced.
     fn successor_trial(&self, term: u64) -> Option<Duration> {
         let disk_hangs = self.log.activity().hangs();
         self.network.election().progress(term)?.successor_trial(disk_hangs, Instant::now())

@@ -15,6 +15,8 @@
 //! So a leader stays if it is only busy with a large entry, or if the others are no better.
 //!
 //! A trial cannot find every cause. So it also counts as failed once no entry has reached a majority for `STALL_WAIT`.
+//!
+//! A leader that commits, but whose disk stays slow, is replaced in the same way if a majority is much faster.
 
 use std::{mem::take, time::Duration};
 
@@ -30,6 +32,12 @@ use lictor_io::{
 const SUCCESSOR_TRIAL_WAIT: Duration = Duration::from_secs(2);
 /// Replaces [`SUCCESSOR_TRIAL_WAIT`] while the disk of the leader hangs, because even a slow server is better then.
 const SLOW_SUCCESSOR_TRIAL_WAIT: Duration = Duration::from_secs(4);
+/// Duration of a sync above which the disk of a leader is slow.
+pub const SLOW_SYNC: Duration = Duration::from_secs(1);
+/// Time after which a leader with a slow disk looks for a faster server.
+const SLOW_DISK_WAIT: Duration = Duration::from_secs(15);
+/// Time limit for the trial of that server.
+const FAST_SUCCESSOR_TRIAL_WAIT: Duration = Duration::from_millis(250);
 /// Pause between two checks of the leader, and between two trials of another server.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after which failing trials of a leader are a problem. If another server can commit, it leads before that.
@@ -65,6 +73,8 @@ pub struct Observation {
     pub is_next_committed: bool,
     /// How long the current write to the disk has taken so far.
     pub writing_for: Option<Duration>,
+    /// Whether the current or the last write has taken longer than [`SLOW_SYNC`].
+    pub is_disk_slow: bool,
     pub lacks_descriptors: bool,
 }
 
@@ -80,10 +90,11 @@ pub struct Progress {
     is_doubted: bool,
     /// The start of the first trial that has failed since one has passed, and the latest reason.
     failure: Option<(Instant, Obstacle)>,
+    slow_disk_since: Option<Instant>,
     stepped_aside_at: Option<Instant>,
 }
 
-/// The recent handovers of this server because of [`Obstacle::Stalled`], across its terms.
+/// The recent handovers of this server because of [`Obstacle::Stalled`] or a slow disk, across its terms.
 #[derive(Debug, Default)]
 pub struct StallHandovers {
     /// The time of the last one, and the number of those before it.
@@ -125,7 +136,9 @@ impl Progress {
         let entry_waits = seen.applied < self.awaited;
         self.awaited = seen.last;
         let disk_waits = seen.writing_for >= Some(CHECK_INTERVAL);
+        self.slow_disk_since = seen.is_disk_slow.then(|| self.slow_disk_since.unwrap_or(now));
         take(&mut self.is_doubted)
+            || seen.is_disk_slow
             || entry_waits
             || disk_waits
             || seen.lacks_descriptors
@@ -152,15 +165,24 @@ impl Progress {
     /// Returns the time limit for the trials of the other voters, if this leader should be replaced.
     pub fn successor_trial(&self, disk_hangs: bool, now: Instant) -> Option<Duration> {
         let limit = if disk_hangs { SLOW_SUCCESSOR_TRIAL_WAIT } else { SUCCESSOR_TRIAL_WAIT };
-        self.failed_for(LEADER_TRIAL_WAIT, now).map(|_| limit)
+        match self.is_stuck(now) {
+            true => Some(limit),
+            false => self.stays_slow(now).then_some(FAST_SUCCESSOR_TRIAL_WAIT),
+        }
+    }
+
+    /// Returns whether this leader cannot commit.
+    pub fn is_stuck(&self, now: Instant) -> bool {
+        self.failed_for(LEADER_TRIAL_WAIT, now).is_some()
     }
 
     /// Handles the report that another voter has passed its trial. Returns the reason if this leader must let it be
     /// elected now.
     pub fn successor_found(&mut self, earlier: &mut StallHandovers, now: Instant) -> Option<Obstacle> {
         let is_due = self.stepped_aside_at.is_none_or(|last| now - last >= STEP_ASIDE_INTERVAL);
-        let obstacle = self.failed_for(LEADER_TRIAL_WAIT, now).filter(|_| is_due)?;
-        if obstacle == Obstacle::Stalled && !earlier.admit(now) {
+        let failure = self.failed_for(LEADER_TRIAL_WAIT, now);
+        let obstacle = failure.or(self.stays_slow(now).then_some(Obstacle::Disk)).filter(|_| is_due)?;
+        if matches!(failure, None | Some(Obstacle::Stalled)) && !earlier.admit(now) {
             return None;
         }
         self.stepped_aside_at = Some(now);
@@ -170,6 +192,10 @@ impl Progress {
     /// Returns why this leader cannot commit, if that has lasted so long that an operator must act.
     pub fn problem(&self, now: Instant) -> Option<Obstacle> {
         self.failed_for(PROBLEM_WAIT, now)
+    }
+
+    fn stays_slow(&self, now: Instant) -> bool {
+        self.slow_disk_since.is_some_and(|since| now - since >= SLOW_DISK_WAIT)
     }
 
     fn failed_for(&self, time: Duration, now: Instant) -> Option<Obstacle> {

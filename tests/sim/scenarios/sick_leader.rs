@@ -26,6 +26,7 @@ scenarios![
     leader_stays_and_reports_if_no_other_server_can_commit,
     sole_server_whose_disk_hangs_keeps_leading,
     leader_with_a_slow_disk_causes_at_most_one_election,
+    slow_leader_hands_over_only_to_much_faster_servers,
     equally_slow_servers_keep_their_leader_and_can_elect_another,
     slow_servers_replace_a_leader_whose_disk_hangs,
 ];
@@ -260,6 +261,30 @@ fn leader_with_a_slow_disk_causes_at_most_one_election() {
         // One write is in the log of the former leader, and the next one is on its way there.
         assert!(failures <= 2, "{failures} writes have failed");
         assert!(term(world, follower) <= before + 1);
+    });
+}
+
+/// Such a leader passes its trials, but a request with several writes times out.
+fn slow_leader_hands_over_only_to_much_faster_servers() {
+    World::run(&[(3, 0)], "", |world| {
+        let [leader, first, second] = settled_servers(world);
+        let before = term(world, first);
+        set_syncs(world, &[leader], Syncs::Take(1_500));
+        assert_eq!(write_repeatedly(world, first, 1), 0);
+        set_syncs(world, &[leader], Syncs::Work);
+        sleep(30);
+        assert_eq!(term(world, first), before, "one slow write has caused an election");
+
+        set_syncs(world, &[leader], Syncs::Take(1_500));
+        set_syncs(world, &[first, second], Syncs::Take(600));
+        assert_eq!(write_repeatedly(world, first, 20), 0);
+        assert_eq!(term(world, first), before, "the others are not much faster");
+
+        set_syncs(world, &[first, second], Syncs::Work);
+        sleep(REPLACEMENT_MAX.as_secs());
+        let start = Instant::now();
+        assert_eq!(write_repeatedly(world, first, 1), 0);
+        assert!(start.elapsed() < Duration::from_secs(1), "the write took {:?}", start.elapsed());
     });
 }
 
