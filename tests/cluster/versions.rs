@@ -36,7 +36,7 @@ fn assert_documented_check(host: &Host, remaining: &[&str]) {
     let page = fs::read_to_string(repository().join("docs/upgrade.md")).unwrap();
     let (_, section) = page.split_once("### Check the result\n").expect("the page has the section");
     let section = section.split("\n#").next().unwrap();
-    let commands: Vec<&str> = section.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
+    let commands: Vec<&str> = section.lines().filter_map(|line| line.strip_prefix("$ sudo ")).collect();
     let [check, list] = commands[..] else { panic!("expected two commands: {commands:?}") };
 
     let check = shell(Path::new(LICTOR), host, check);

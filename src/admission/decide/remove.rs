@@ -58,7 +58,7 @@ pub struct Ending {
 /// Why a host is not removed.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum RemoveError {
-    #[error("a host cannot remove itself; run this on another one, with -token-file")]
+    #[error("a host cannot remove itself; use `lictor reset`, or run this on another one with -token-file")]
     OwnHost,
     #[error("{node} is the only voting server of {datacenter}; add another one first")]
     OnlyVoter { node: String, datacenter: String },
