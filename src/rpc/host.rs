@@ -118,6 +118,8 @@ pub enum HostResponse {
     /// The servers have not stored the key of this host. Its token may be able to register it.
     UnknownKey,
     KeyringChanged,
+    /// The server has recorded [`SecretsRequest::completed`].
+    Recorded,
     Invitation {
         role: HostRole,
         datacenter: Text,

@@ -24,6 +24,9 @@ pub struct SecretsRequest {
     pub number: u64,
     /// Whether the host needs a new credential. Only the primary datacenter can sign one.
     pub needs_credential: bool,
+    /// The version that a client agent has completed in a rotation. Such a request is only a report, but 0.2.0 ignores that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub completed: Option<u64>,
 }
 
 /// All that a host needs from the servers, except its certificate.

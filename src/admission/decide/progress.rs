@@ -1,7 +1,7 @@
-//! Says how far the hosts have followed a change of the secrets. Each announces that in a gossip tag, which it signs.
+//! Says how far the hosts have followed a change of the secrets. Each server announces that in a gossip tag, which it signs.
 //!
-//! Servers always have the tag, and client agents only during a rotation. Between datacenters, only a leader announces
-//! [`Stage::Complete`], and it does so for all living hosts of its datacenter.
+//! A client agent has the tag only during a rotation, if it cannot report to all servers directly. Between datacenters, only a
+//! leader announces [`Stage::Complete`], and it does so for all living hosts of its datacenter.
 
 use std::{
     collections::BTreeMap,
@@ -34,7 +34,7 @@ pub(crate) enum Stage {
 /// The secrets that the hosts should have.
 #[derive(Clone, Copy)]
 pub(crate) struct Goal {
-    number: u64,
+    pub number: u64,
     are_managed: bool,
     is_rotating: bool,
 }

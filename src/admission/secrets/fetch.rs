@@ -57,6 +57,7 @@ pub(super) enum FetchError {
     Refused(String),
 }
 
+#[derive(Clone)]
 pub(super) struct Fetcher {
     pub context: Arc<Context>,
     pub keeper: Arc<Keeper>,
@@ -203,6 +204,24 @@ impl Fetcher {
         };
         let late = || FetchError::Unavailable(format!("the server {} did not respond in time", server.0));
         timeout(SERVER_WAIT, ask).await.map_err(|_| late())?
+    }
+
+    /// Reports to a server that this host has completed a version of the secrets. Returns whether the server confirms that.
+    pub async fn report(&self, server: SocketAddr, number: u64) -> bool {
+        let request = SecretsRequest { completed: Some(number), ..self.request() };
+        let response = timeout(SERVER_WAIT, self.send((server, Kind::Lan), request)).await;
+        matches!(response, Ok(Ok((HostResponse::Recorded, _))))
+    }
+
+    /// Returns a request that only identifies this host.
+    pub fn request(&self) -> SecretsRequest {
+        let identity = self.context.cluster.identity();
+        SecretsRequest {
+            datacenter: identity.datacenter.clone(),
+            node: identity.node_name.clone(),
+            key: self.keeper.key.public().to_vec(),
+            ..SecretsRequest::default()
+        }
     }
 
     /// Connects to the port of a server. If that takes long or fails, it also tries the port for gossip.

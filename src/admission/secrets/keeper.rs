@@ -1,7 +1,7 @@
 //! The key and the current secrets of this host, as the tasks of an agent share them.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
@@ -22,7 +22,7 @@ use super::{
     stored::{Stored, authorities},
 };
 use crate::decide::progress::Patience;
-use lictor_catalog::{HostAgent, HostIdentity, Secret, Subscribe, Table, Watcher};
+use lictor_catalog::{HostAgent, HostIdentity, Key, Secret, Subscribe, Table, Watcher};
 use lictor_cluster::{
     AgentTokens, Identity,
     pki::{CertificateInfo, first_certificate},
@@ -49,6 +49,8 @@ pub struct Keeper {
     displaced: DisplacedKeys,
     /// The addresses at which servers have last called, or that members have named. The newest comes last.
     pub(super) heard: Mutex<Vec<(SocketAddr, Kind)>>,
+    /// The last version of the secrets that each client agent has reported to this server as completed.
+    pub(super) completed: Mutex<BTreeMap<Key, u64>>,
     pub(super) patience: Mutex<Patience>,
     pub(super) hints: mpsc::Sender<Hint>,
     pub(super) hint_queue: Mutex<Option<mpsc::Receiver<Hint>>>,
@@ -116,6 +118,7 @@ impl Keeper {
             known_servers: KnownServers::read(&path),
             displaced: Arc::default(),
             heard: Mutex::default(),
+            completed: Mutex::default(),
             patience: Mutex::default(),
             hints,
             hint_queue: Mutex::new(Some(hint_queue)),

@@ -9,7 +9,7 @@ use crate::{
     context::Context,
     decide::progress::{Goal, awaited_datacenters, awaited_hosts, old_hosts},
 };
-use lictor_catalog::{ANONYMOUS, Catalog, KeyChange, RotationStep, Text};
+use lictor_catalog::{ANONYMOUS, Catalog, KeyChange, RotationStep, Text, fold_key};
 use lictor_cluster::now;
 use lictor_io::mutex::lock;
 
@@ -63,6 +63,7 @@ pub(super) fn awaited(context: &Context, catalog: &Catalog, goal: Goal) -> Vec<T
     let members = context.cluster.members().borrow().clone();
     let mut hosts = awaited_hosts(catalog, context.datacenter(), &members, goal);
     if let Some(keeper) = &context.keeper {
+        hosts.retain(|name| lock(&keeper.completed).get(&fold_key(name)) != Some(&goal.number));
         lock(&keeper.patience).skip_late(&mut hosts, &members, goal, now());
     }
     hosts

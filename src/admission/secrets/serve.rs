@@ -13,9 +13,9 @@ use crate::{
         sign::SignError,
     },
 };
-use lictor_catalog::{HostWrite, SecretsWrite, Subscribe, WITH_HOST_CHANGES};
+use lictor_catalog::{HostWrite, SecretsWrite, Subscribe, WITH_HOST_CHANGES, fold_key};
 use lictor_gossip::Kind;
-use lictor_io::net::tls::host_key_id;
+use lictor_io::{mutex::lock, net::tls::host_key_id};
 use lictor_rpc::{
     HostAction, HostOrigin, HostResponse, KeyStep, KeyringChange, RequestId, SecretsRequest, SecretsResponse,
 };
@@ -37,6 +37,9 @@ impl Admissions {
         if keeper.removed.is_cancelled() {
             return Ok(HostResponse::Deferred("this server was removed".into()));
         }
+        if let Some(number) = request.completed.filter(|_| is_from_host) {
+            return Ok(self.record_completion(keeper, request, number));
+        }
         let local = match self.position().0 {
             Position::Secondary => self.answer_in_secondary(keeper, request).filter(|_| is_from_host),
             position => self.answer_in_primary(request, position == Position::Leader).await?,
@@ -52,6 +55,19 @@ impl Admissions {
             self.add_own_pool(keeper, request, response).await?;
         }
         Ok(response)
+    }
+
+    /// Records that a client agent of this datacenter has completed a step of a rotation.
+    fn record_completion(&self, keeper: &Keeper, request: &SecretsRequest, number: u64) -> HostResponse {
+        match secrets::identify(&self.server.raft().catalog(), request, 0) {
+            Sender::Host { host, has_stored_key: true, .. }
+                if !host.is_server && host.datacenter == *self.context.datacenter() =>
+            {
+                lock(&keeper.completed).insert(fold_key(&host.node), number);
+                HostResponse::Recorded
+            }
+            _ => HostResponse::UnknownKey,
+        }
     }
 
     /// Returns `None` if the leader must answer.

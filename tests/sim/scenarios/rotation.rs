@@ -15,6 +15,7 @@ use crate::{
 
 scenarios![
     rotation_replaces_all_secrets_without_a_pause,
+    client_agent_reports_by_gossip_only_if_it_misses_a_server,
     privileged_tokens_and_auth_methods_end_unless_they_are_kept,
     hosts_that_were_off_catch_up_or_say_what_they_need,
     server_that_missed_a_rotation_keeps_answering_for_another_datacenter,
@@ -155,6 +156,30 @@ fn rotation_replaces_all_secrets_without_a_pause() {
     rotate(&oak);
     ash.wait_for_name(WEB, &[&oak, &elm, &yew, &ash, &ivy]);
     ivy.run(&["reset", "-yes", &format!("-dir={}", ivy.folder.display())]).success();
+}
+
+/// Every host would have to verify a report in gossip.
+fn client_agent_reports_by_gossip_only_if_it_misses_a_server() {
+    let [oak, _elm, _yew] = servers();
+    let [ash, ivy] = ["ash", "ivy"].map(|name| Site::joined(name, &[&oak.invite(&[])]));
+    let user = oak.token_with(r#"node_prefix "" { policy = "read" }"#);
+    let has_tag = |site: &Site| {
+        let members = get(&oak, &user, "/v1/agent/members");
+        let member = members.as_array().unwrap().iter().find(|member| member["Name"] == site.name);
+        member.unwrap()["Tags"]["lictor_secrets"].is_string()
+    };
+    sleep(15);
+    links().cut_off(ivy.address, &[oak.address]);
+    let mut command = Process::start(&mut oak.command(&["rotate", "-yes"]));
+    let mut used_gossip = false;
+    for _ in 0..100 {
+        assert!(!has_tag(&ash));
+        used_gossip |= has_tag(&ivy);
+        sleep(1);
+    }
+    assert!(command.has_ended(), "the leader waits for a report");
+    command.finish(DEADLINE).success();
+    assert!(used_gossip && !has_tag(&ivy));
 }
 
 fn privileged_tokens_and_auth_methods_end_unless_they_are_kept() {

@@ -108,6 +108,13 @@ impl Follower {
         self.save().await;
 
         let is_complete = has_keys && (!secrets.rotation.is_running() || self.has_followed(secrets));
+        if !is_server {
+            let completed = secrets.rotation.is_running().then_some(secrets.number);
+            if (is_complete || completed.is_none()) && *self.completed.borrow() != completed {
+                self.completed.send_replace(completed);
+            }
+            return;
+        }
         for pool in &mut self.pools {
             let stage = match pool.steps.step {
                 _ if is_complete && (pool.kind == Kind::Lan || speaks_for_datacenter(&context, secrets)) => {
@@ -116,11 +123,7 @@ impl Follower {
                 _ if pool.steps.is_done() => Stage::Keys(KeyStep::Drop),
                 step => Stage::Keys(step.unwrap_or_default()),
             };
-            pool.announce(
-                (is_server || secrets.rotation.is_running())
-                    .then_some(Progress { number: secrets.number, stage }),
-            )
-            .await;
+            pool.announce(Progress { number: secrets.number, stage }).await;
         }
     }
 
@@ -225,10 +228,10 @@ fn write_files(keeper: &Keeper, stored: &Stored, data_dir: Option<PathBuf>) -> R
 
 impl FollowedPool {
     /// Sets the tag. If the other tags leave no space, the next round tries again.
-    async fn announce(&mut self, progress: Option<Progress>) {
-        let text = || progress.map(|progress| Text::from(progress.to_string()));
-        if progress != self.tag && self.pool.set_tag(TAG.into(), text()).await == Ok(Ok(())) {
-            self.tag = progress;
+    async fn announce(&mut self, progress: Progress) {
+        let text = || Some(Text::from(progress.to_string()));
+        if Some(progress) != self.tag && self.pool.set_tag(TAG.into(), text()).await == Ok(Ok(())) {
+            self.tag = Some(progress);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Keeps the secrets of this agent current: decides when to ask the servers, and uses their answer.
 
 mod apply;
+mod report;
 
 use std::{
     future::pending,
@@ -10,7 +11,10 @@ use std::{
 };
 
 use tokio::{
-    sync::broadcast::{self, error::RecvError},
+    sync::{
+        broadcast::{self, error::RecvError},
+        mpsc, watch,
+    },
     time::{sleep, timeout},
 };
 
@@ -37,6 +41,8 @@ struct Follower {
     saving: Option<(Arc<Stored>, Write)>,
     /// Whether the credential is that of the authority that signs now.
     has_credential: bool,
+    /// The last version of the secrets that this client agent has completed in the current rotation.
+    completed: watch::Sender<Option<u64>>,
     attempts: u32,
     /// `None` before the first attempt.
     asked_at: Option<Instant>,
@@ -88,12 +94,18 @@ const GOSSIP_WAIT: Duration = Duration::from_secs(1);
 
 /// Never returns.
 pub async fn follow(context: Arc<Context>, keeper: Arc<Keeper>, joins: Joins) {
-    let Some(mut hints) = lock(&keeper.hint_queue).take() else { return };
+    let Some(hints) = lock(&keeper.hint_queue).take() else { return };
+    let fetcher = Fetcher { context, keeper, joins, primary_named_at: None };
+    let follower = Follower::new(fetcher.clone());
+    let reports = report::report(fetcher, follower.completed.subscribe());
+    tokio::join!(follow_changes(follower, hints), reports);
+}
+
+async fn follow_changes(mut follower: Follower, mut hints: mpsc::Receiver<Hint>) {
+    let context = follower.fetcher.context.clone();
     let (mut members, mut events) = (context.pool.members(), context.pool.events());
     let topics = vec![Table::AgentsAuthority.topic(), Table::AclTokens.topic()];
     let mut watcher = context.cluster.raft().map(|raft| Watcher::new(raft, topics));
-    let mut follower =
-        Follower::new(Fetcher { context: context.clone(), keeper, joins, primary_named_at: None });
     loop {
         follower.fetch_if_needed().await;
         follower.apply().await;
@@ -148,6 +160,7 @@ impl Follower {
                 .secrets
                 .as_ref()
                 .is_some_and(|it| fetcher.keeper.is_credential_current(it)),
+            completed: watch::Sender::new(None),
             saved: stored.clone(),
             saving: None,
             attempts: 0,
@@ -276,16 +289,12 @@ impl Follower {
     }
 
     fn request(&self, reports: bool) -> SecretsRequest {
-        let (keeper, identity) = (&self.fetcher.keeper, self.fetcher.context.cluster.identity());
-        let own = keeper.stored().secrets.as_ref().map_or(0, |secrets| secrets.number);
+        let own = self.fetcher.keeper.stored().secrets.as_ref().map_or(0, |secrets| secrets.number);
         SecretsRequest {
-            datacenter: identity.datacenter.clone(),
-            node: identity.node_name.clone(),
-            key: keeper.key.public().to_vec(),
             agent: if reports { self.unreported() } else { None },
             number: own.max(self.announced_number().unwrap_or(0)),
             needs_credential: !self.has_credential,
-            ..SecretsRequest::default()
+            ..self.fetcher.request()
         }
     }
 
@@ -344,6 +353,7 @@ impl Follower {
         let is_new = former.secrets.as_ref().is_none_or(|former| former.number != secrets.number);
         if is_new {
             self.attempts = 0;
+            lock(&keeper.completed).retain(|_, number| *number >= secrets.number);
             if secrets.rotation.number > 0
                 && former.secrets.as_ref().is_some_and(|it| it.rotation != secrets.rotation)
             {

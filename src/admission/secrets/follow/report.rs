@@ -1,0 +1,69 @@
+//! Reports to the servers that this client agent has completed a step of a rotation.
+//!
+//! Gossip would carry each report to every host, which would have to verify it. It is therefore used only if a server does not
+//! confirm the report.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures_util::future::join_all;
+use tokio::{sync::watch, time::sleep};
+
+use crate::{
+    decide::progress::{Progress, Stage, TAG},
+    secrets::fetch::Fetcher,
+};
+use lictor_cluster::ServerView;
+use lictor_gossip::Status;
+
+/// Time after which a server that has started in the meantime gets the report.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reports each number in `completed`, which is `None` outside a rotation. Returns once its sender is gone.
+pub(super) async fn report(fetcher: Fetcher, mut completed: watch::Receiver<Option<u64>>) {
+    let mut has_tag = false;
+    loop {
+        let number = *completed.borrow_and_update();
+        match number {
+            Some(number) => tokio::select! {
+                () = async {
+                    report_to_servers(&fetcher, number).await;
+                    has_tag = true;
+                    set_tag(&fetcher, Some(Progress { number, stage: Stage::Complete })).await;
+                } => {}
+                Ok(()) = completed.changed() => continue,
+            },
+            None if std::mem::take(&mut has_tag) => set_tag(&fetcher, None).await,
+            None => {}
+        }
+        if completed.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Reports to each living server, because any of them may lead next. Returns only if one does not confirm the report.
+async fn report_to_servers(fetcher: &Fetcher, number: u64) {
+    let view = ServerView::new(fetcher.context.pool.members());
+    let mut confirmed = BTreeSet::new();
+    loop {
+        let servers = view.get();
+        let living = servers.values().filter(|server| server.status == Status::Alive);
+        // A server forgets the reports when it restarts.
+        let current =
+            BTreeSet::from_iter(living.filter_map(|server| Some((server.rpc_address()?, server.generation))));
+        let reports = current.difference(&confirmed).map(|(server, _)| fetcher.report(*server, number));
+        if join_all(reports).await.contains(&false) {
+            return;
+        }
+        confirmed = current;
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Sets the tag, as soon as the other tags leave enough space.
+async fn set_tag(fetcher: &Fetcher, progress: Option<Progress>) {
+    let text = || progress.map(|progress| progress.to_string().into());
+    while let Ok(Err(_)) = fetcher.context.pool.set_tag(TAG.into(), text()).await {
+        sleep(INTERVAL).await;
+    }
+}
