@@ -185,6 +185,15 @@ async fn addresses_of_command(command: Command, default_port: u16) -> Result<Vec
     if found.is_empty() { Err("printed no address".into()) } else { Ok(found) }
 }
 
+/// Returns whether a pool has another living server. Between datacenters, it must belong to another one.
+fn is_connected(pool: &Pool, cluster: &str, own: SocketAddr) -> bool {
+    let members = pool.members().borrow().clone();
+    let datacenter = members.values().find(|member| member.address == own).and_then(|own| own.tag("dc"));
+    let mut servers = members.values().filter(|member| member.is_server() && member.status == Status::Alive);
+    servers
+        .any(|server| if cluster == "WAN" { server.tag("dc") != datacenter } else { server.address != own })
+}
+
 impl JoinSettings {
     /// Tries to join until one member accepts. `cluster` is the name of the pool in the log: LAN or WAN. `own` is the
     /// address of this agent, which is ignored. If there is no other address, the agent does not need to join. Calls
@@ -201,6 +210,7 @@ impl JoinSettings {
         attempted: impl Fn(),
     ) -> Result<(), Exhausted> {
         let mut failed = 0;
+        let mut was_unneeded = false;
         loop {
             let resolved = stop.run_until_cancelled(self.resolve(own.port())).await;
             let Some((mut addresses, mut errors)) = resolved else { return Ok(()) };
@@ -228,12 +238,18 @@ impl JoinSettings {
                 return Err(Exhausted);
             }
             let pause = self.pause_after(failed);
-            tracing::warn!(
-                cluster,
-                retry_interval = lictor_catalog::syntax::format_duration(pause.as_nanos() as i64),
-                error = errors.join("; "),
-                "Join cluster failed, will retry"
-            );
+            // The addresses may be those of replaced servers, which would fill the log forever.
+            let is_unneeded =
+                self.retries_max == 0 && *pool.admitted().borrow() && is_connected(pool, cluster, own);
+            if !is_unneeded || !was_unneeded {
+                tracing::warn!(
+                    cluster,
+                    retry_interval = lictor_catalog::syntax::format_duration(pause.as_nanos() as i64),
+                    error = errors.join("; "),
+                    "Join cluster failed, will retry"
+                );
+            }
+            was_unneeded = is_unneeded;
             if stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
                 return Ok(());
             }

@@ -12,6 +12,7 @@ scenarios![
     hosts_with_a_blocked_port_or_a_hanging_disk_stay_during_a_removal,
     first_server_returns_without_its_data_after_a_removal_and_a_rotation,
     hosts_that_were_off_find_servers_that_were_replaced_twice,
+    address_of_a_replaced_server_does_not_fill_the_log,
     only_server_boots_with_an_early_date,
     all_hosts_boot_in_1970,
     second_datacenter_works_for_a_year_without_the_primary_one,
@@ -65,6 +66,31 @@ fn hosts_with_a_blocked_port_or_a_hanging_disk_stay_during_a_removal() {
     assert!(ash.keys("local") != former && ash.keys("local") == oak.keys("local"));
     machine(&fir.address.to_string()).disk.set_syncs(Syncs::Work);
     wait_for("the saved key", || (fir.keys("local") == oak.keys("local")).then_some(()), || fir.log());
+}
+
+fn address_of_a_replaced_server_does_not_fill_the_log() {
+    let oak = Site::joined("oak", &[]);
+    let mut ash = Site::joined("ash", &[&oak.invite(&[])]);
+    let mut far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    let [elm, yew] = ["elm", "yew"].map(|name| Site::joined(name, &[&oak.invite(&["-server"])]));
+    let admin = oak.token("admin");
+    sleep(30);
+    drop(oak);
+    sleep(30);
+    elm.run(&["remove", "-token", &admin, "oak"]).success();
+    ash.restart();
+    far.restart();
+    sleep(60);
+    let warnings = || [&ash, &far].map(|site| site.log().matches("Join cluster failed").count());
+    let before = warnings();
+    sleep(120);
+    assert!(!before.contains(&0), "{before:?}");
+    assert_eq!(warnings(), before);
+    far.wait_for_name("web.service.dc1.consul.", &[&elm, &yew, &ash]);
+
+    drop((elm, yew));
+    sleep(120);
+    assert!(warnings()[0] > before[0], "the addresses are needed again");
 }
 
 fn first_server_returns_without_its_data_after_a_removal_and_a_rotation() {
