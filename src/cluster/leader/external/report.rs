@@ -2,7 +2,7 @@
 //!
 //! A check that the servers were not asked to run is only a note, because its datacenter has always worked that way.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     schedule::{DELAY_MAX, Faults},
@@ -145,21 +145,20 @@ impl ExternalChecks {
         instances: impl Iterator<Item = &'a Arc<Instance>>,
     ) -> Vec<String> {
         let mut sentences = Vec::new();
+        // A node may have thousands of these instances, so its checks are read only once.
+        let mut displaced_by_node = BTreeMap::new();
         for instance in instances {
             sentences.extend(
                 instance.all_checks().filter_map(|check| self.note_on(check, catalog)).take(NAMED_MAX),
             );
             if let Some(entry) = catalog.node(&fold(&instance.node.name)).filter(|entry| !is_of_agent(entry))
             {
-                sentences.extend(
-                    displaced(entry)
-                        .find(|(other, _)| other.service.id == instance.service.id)
-                        .map(|(_, text)| text),
-                );
-                sentences.extend(
-                    (has_only_pings(entry) && !is_left_to_esm(catalog))
-                        .then(|| ping_sentence(&instance.node.name)),
-                );
+                let of_node = displaced_by_node.entry(&instance.node.name).or_insert_with(|| {
+                    let is_unchecked = has_only_pings(entry) && !is_left_to_esm(catalog);
+                    sentences.extend(is_unchecked.then(|| ping_sentence(&instance.node.name)));
+                    BTreeMap::from_iter(displaced(entry).map(|(other, text)| (&other.service.id, text)))
+                });
+                sentences.extend(of_node.remove(&instance.service.id));
             }
         }
         sentences.truncate(NAMED_MAX);
