@@ -17,7 +17,7 @@ pub fn check_answer(facts: &Facts, at: usize, datacenter: &str, answer: &Answer)
     let living: BTreeSet<Ipv4Addr> = serving.map(|host| host.address).collect();
     let is_unsteady =
         |address: &Ipv4Addr| facts.hosts.iter().any(|host| host.may_exit && host.address == *address);
-    let is_true = answer.addresses == living && !answer.is_stale;
+    let is_true = !answer.is_stale && is_catalog(facts, datacenter, &living, &answer.addresses);
     let is_marked = answer.is_stale || answer.code == ResponseCode::ServFail;
     let reach = facts.reach_of(at, datacenter);
     let (is_right, expected) = match reach {
@@ -40,4 +40,25 @@ pub fn check_answer(facts: &Facts, at: usize, datacenter: &str, answer: &Answer)
     excuse
         .map(Exception::count)
         .ok_or_else(|| format!("it returns {answer:?} for {datacenter}, expected {expected}"))
+}
+
+/// Returns whether these are the `living` instances. If no two servers of the majority have gossip with each other, none is
+/// among those. The leader never fails itself, though, and client agents may show it the others.
+fn is_catalog(
+    facts: &Facts,
+    datacenter: &str,
+    living: &BTreeSet<Ipv4Addr>,
+    found: &BTreeSet<Ipv4Addr>,
+) -> bool {
+    let majority = facts.majority(datacenter);
+    if majority.iter().any(|server| facts.is_member(*server)) {
+        return found == living;
+    }
+    let is_healthy_server = |address: &Ipv4Addr| {
+        majority
+            .iter()
+            .map(|server| &facts.hosts[*server])
+            .any(|host| host.serves && host.address == *address)
+    };
+    found.is_superset(living) && found.difference(living).all(is_healthy_server)
 }

@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use serde_json::json;
 
-use super::facts::{Facts, Reach};
+use super::{
+    facts::{Facts, Reach},
+    fault::Fault,
+};
 use crate::world::{Host, World};
 
 const NAME: &str = "wide.service.consul";
@@ -26,6 +29,19 @@ pub fn write_and_check(world: &mut World) {
             answer => Err(format!("{} returns {answer:?}", host.name)),
         })
     });
+}
+
+/// Removes the lost client agents, as an operator must. Until then, the status rightly reports too few healthy instances.
+pub fn give_up_lost_hosts(world: &mut World, faults: &[Fault]) {
+    for fault in faults {
+        let Fault::Lose(at) = fault else { continue };
+        let host = &world.hosts[*at];
+        if !host.is_server && !host.is_invited {
+            let server = world.api(world.servers(&host.datacenter)[0]);
+            let path = format!("/v1/agent/force-leave/{}", host.name);
+            world.wait("the removal of a lost host", |_| server.put(&path, ""));
+        }
+    }
 }
 
 /// Checks during a fault that an agent with its servers returns the instance of each other such agent in its datacenter,

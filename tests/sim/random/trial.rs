@@ -202,6 +202,9 @@ impl Trial<'_> {
         say("the faults end");
         world.network.heal();
         world.hosts.iter().for_each(|host| services::set_running(host.api, true));
+        if self.setup.has_policy {
+            policy::give_up_lost_hosts(world, faults);
+        }
         faults.iter().rev().for_each(|fault| fault.end(world));
         check_green(world);
         check_members(world);
