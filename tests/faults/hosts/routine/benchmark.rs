@@ -96,6 +96,8 @@ fn lose_power(fleet: &mut Fleet, at: usize, role: &str, table: &mut Table) {
     fleet.hosts[at].lose_power();
     wait_for_last_failure(fleet, 5000);
     table.add(&format!("a {role} loses power: failed on other hosts"), failed_elsewhere(fleet, at, start));
+    let last_failure = fleet.failures(start).last().map_or(0, |last| last.start - start);
+    table.add("host loses power: ms until the last failure", last_failure);
     table.add("lookup at boot with a late link: failed", fleet.boot(at, true).contains("failed").into());
 }
 
