@@ -118,6 +118,11 @@ struct Schedule {
     ended_at: Option<Instant>,
 }
 
+/// Returns whether a leader that asks for a trial with this time limit cannot commit. Otherwise it is only slow.
+pub fn is_of_stuck_leader(limit: Duration) -> bool {
+    limit > FAST_SUCCESSOR_TRIAL_WAIT
+}
+
 impl Progress {
     /// Returns whether a check is due. The caller must then report its end with [`Progress::check_ended`].
     pub fn begin_check(&mut self, now: Instant) -> bool {

@@ -28,6 +28,7 @@ use crate::{
     elections::{
         election::{Position, PreVote},
         processes::Processes,
+        progress::is_of_stuck_leader,
         resignation::end_leadership,
         trial::{PROBE_BYTES, syncs_within},
     },
@@ -328,7 +329,7 @@ impl Responder {
             let own = self.consensus.data_metrics().borrow().last_applied.map_or(0, |applied| applied.index);
             self.freshness.heartbeat(applied, own, Instant::now());
         }
-        self.freshness.set_stuck(trial.is_some(), Instant::now());
+        self.freshness.set_stuck(trial.is_some_and(is_of_stuck_leader), Instant::now());
         let standby = &mut self.network.election().standby;
         let has_passed_trial = standby.heartbeat(trial);
         if let Response::Done(receiver) = &mut response {

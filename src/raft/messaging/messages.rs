@@ -44,7 +44,7 @@ pub enum Request {
         /// That entry with its term. Servers before 0.3.0 do not send it.
         #[serde(default)]
         committed: Option<StoredLogId>,
-        /// The leader cannot commit. It asks each voter for a trial with this time limit.
+        /// The leader cannot commit, or is slow. It asks each voter for a trial with this time limit.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         trial_millis: Option<u64>,
     },

@@ -279,6 +279,11 @@ fn slow_leader_hands_over_only_to_much_faster_servers() {
         set_syncs(world, &[first, second], Syncs::Take(600));
         assert_eq!(write_repeatedly(world, first, 20), 0);
         assert_eq!(term(world, first), before, "the others are not much faster");
+        sleep(10);
+        assert!(
+            !world.api(first).resolve("web.service.consul").unwrap().is_stale,
+            "the leader still commits"
+        );
 
         set_syncs(world, &[first, second], Syncs::Work);
         sleep(REPLACEMENT_MAX.as_secs());
