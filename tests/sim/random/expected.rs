@@ -28,8 +28,9 @@ pub fn check_answer(facts: &Facts, at: usize, datacenter: &str, answer: &Answer)
     if is_right {
         return Ok(());
     }
-    let differs_by_exits =
-        answer.addresses.symmetric_difference(&living).all(is_unsteady) && !answer.is_stale;
+    let differs_by_exits = answer.addresses != living
+        && answer.addresses.symmetric_difference(&living).all(is_unsteady)
+        && !answer.is_stale;
     // The catalog lacks the failed check of a member that cannot write.
     let mut unwritten =
         members.iter().filter(|host| !facts.hosts[**host].serves && facts.reach(**host) != Reach::Full);
@@ -54,11 +55,8 @@ fn is_catalog(
     if majority.iter().any(|server| facts.is_member(*server)) {
         return found == living;
     }
-    let is_healthy_server = |address: &Ipv4Addr| {
-        majority
-            .iter()
-            .map(|server| &facts.hosts[*server])
-            .any(|host| host.serves && host.address == *address)
-    };
-    found.is_superset(living) && found.difference(living).all(is_healthy_server)
+    let healthy = majority.iter().map(|server| &facts.hosts[*server]).filter(|host| host.serves);
+    let healthy = BTreeSet::from_iter(healthy.map(|host| host.address));
+    let lacks_leader = !majority.is_empty() && healthy.len() == majority.len() && found.is_disjoint(&healthy);
+    !lacks_leader && found.is_superset(living) && (found - living).is_subset(&healthy)
 }

@@ -3,10 +3,14 @@
 
 use std::{fs, time::Duration};
 
+use hickory_proto::op::ResponseCode;
+
 use super::{
     checks::{check_answers, check_kept, check_members, check_replicas, check_secondary, check_writes},
     chores::Chore,
     clients::{Client, Kept, Round},
+    expected::check_answer,
+    facts::Facts,
     followers::{Kind, check_followers},
     model::Suspension,
     parents::check_parents_of,
@@ -20,6 +24,7 @@ use super::{
     verdict::{check_green, check_lasting_faults},
 };
 use crate::{
+    api::Answer,
     recorded::Recorded,
     runner,
     simulator::{links::links, now, seed},
@@ -108,6 +113,12 @@ const CASES: &[Case] = &[
     ("waiting for right answers", |trial| {
         stop_instance_unnoticed(trial.world);
         check_answers(trial.world, &[]);
+    }),
+    ("for dc1, expected {}", |trial| {
+        // Without gossip, the leader still lists its own instance.
+        (0..CLIENT).for_each(|at| trial.world.network.block_port(at, 8301));
+        let empty = Answer { code: ResponseCode::NoError, addresses: [].into(), is_stale: false };
+        check_answer(&Facts::of(trial.world), 0, PRIMARY, &empty).unwrap();
     }),
     ("waiting for equal replicas", |trial| {
         trial.world.cut_off(&[CLIENT]);
