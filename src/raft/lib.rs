@@ -409,6 +409,12 @@ impl Raft {
         }
     }
 
+    /// Returns whether a voter answers the heartbeats of this leader, or has not had the time to answer the first one.
+    pub fn is_in_contact(&self, voter: ServerId) -> bool {
+        let election = self.network.election();
+        election.time_since_answer(voter, Instant::now()).is_some_and(|time| time < election.timing().lost)
+    }
+
     /// Returns the time since the last message of the leader. It is 0 on the leader itself, and `None` if there was no
     /// leader since the start.
     pub fn last_contact(&self) -> Option<Duration> {

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     clock::now,
     identity::COMPATIBLE_VERSION,
-    leader::{Health, LostServer, lost_servers},
+    leader::{Fault, Health, LostServer, lost_servers},
     server_member::server_members,
 };
 use lictor_catalog::{COMMAND_VERSION, Subscribe, Text, fold_key};
@@ -22,12 +22,28 @@ use lictor_rpc as rpc;
 /// Interval at which a follower asks the leader for the summary, and the age at which it does not count any more.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
+/// Time limit for the leader's next poll of the other servers.
+const POLL_WAIT: Duration = Duration::from_secs(3);
+const POLL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Server {
     /// Returns the health of each server in the Raft configuration. It is empty unless this server leads.
     pub(crate) fn health(&self) -> BTreeMap<ServerId, Health> {
         let (health, now) = (lock(&self.duties.voters.health), now());
         health.iter().map(|(id, health)| (*id, health.at(now))).collect()
+    }
+
+    /// Waits until this leader knows the health of each voter that answers its heartbeats. After an election or a restart,
+    /// such a server counts as silent until the next poll.
+    pub async fn wait_for_health(&self) {
+        let is_outdated = |id: ServerId| {
+            let is_silent = self.health().get(&id).is_none_or(|health| health.fault == Some(Fault::Silent));
+            is_silent && self.raft.is_in_contact(id)
+        };
+        let deadline = now() + POLL_WAIT;
+        while now() < deadline && self.raft.servers().iter().any(|server| is_outdated(server.id)) {
+            tokio::time::sleep(POLL_CHECK_INTERVAL).await;
+        }
     }
 
     /// Returns the servers that were removed from the Raft configuration after a failure, and are still missing.

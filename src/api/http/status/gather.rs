@@ -151,9 +151,16 @@ async fn read_present<S: Source>(source: &S) -> Result<Facts, S::Error> {
 
 /// Returns the address of the leader, and the problems that it knows.
 async fn read_leader<S: Source>(source: &S) -> (Option<String>, Vec<Problem>) {
-    let leader = read_optional::<String>(source, "/v1/status/leader", &[]).shared();
+    let read = || read_optional::<String>(source, "/v1/status/leader", &[]);
+    let leader = read().shared();
     let has_no_leader = async {
-        if leader.clone().await == Some(String::new()) { sleep(ELECTION_WAIT).await } else { pending().await }
+        if leader.clone().await == Some(String::new()) {
+            sleep(ELECTION_WAIT).await;
+            if read().await == Some(String::new()) {
+                return;
+            }
+        }
+        pending().await
     };
     let problems = tokio::select! {
         biased;
@@ -162,7 +169,11 @@ async fn read_leader<S: Source>(source: &S) -> (Option<String>, Vec<Problem>) {
         }
         () = has_no_leader => not_known(Code::Unknown, "the servers", "No cluster leader"),
     };
-    (leader.await, problems)
+    match leader.await {
+        // The election may have ended while the request for the problems was held.
+        Some(address) if address.is_empty() => (read().await.or(Some(address)), problems),
+        leader => (leader, problems),
+    }
 }
 
 /// Returns `None` if the request fails, or if the response is `null`.

@@ -3,7 +3,7 @@
 
 use crate::http::{
     request::Call,
-    response::{Outcome, Reply},
+    response::{HttpError, Outcome, Reply},
     routing::{AnsweredBy, Enterprise, Requirement::Objects, Route, anonymous},
     status,
 };
@@ -69,6 +69,13 @@ async fn too_few_healthy(call: &Call) -> Vec<Problem> {
 
 async fn of_datacenter(call: Call) -> Outcome {
     call.consistency()?;
+    if let Some(server) = call.api.cluster.server() {
+        server.wait_for_health().await;
+        // Only the leader knows the problems of the others.
+        if !server.raft().is_leader() {
+            return Err(HttpError::no_leader());
+        }
+    }
     // Older pages and commands would take these notes for faults.
     let server = call.api.cluster.server().filter(|_| call.query.has("unchecked"));
     let notes = server.map(|server| server.external_checks().notes(call.catalog().unfiltered()));
