@@ -66,6 +66,7 @@ pub use replica::{RETENTION_TIME, Replica, ReplicaSettings, ReplicaState};
 pub use router::{Consistency, Contact, Place, Repeat, Rules, Sender};
 pub use server::{
     Server, ServerSettings,
+    departure::StillNeeded,
     health::{HealthSummary, ServerStatus},
     operator::PeerName,
     reports::REPORT_INTERVAL,

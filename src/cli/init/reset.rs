@@ -61,7 +61,12 @@ enum Departure {
     /// Nothing, for this reason.
     Skipped(String),
     /// The agent leaves if it runs, and these servers end the token of the host.
-    Planned { agent: Option<Box<Client>>, servers: Servers },
+    Planned {
+        agent: Option<Box<Client>>,
+        servers: Servers,
+        /// Whether the data stays unless the agent confirms that it is no longer a Raft peer.
+        needs_removal: bool,
+    },
 }
 
 /// The names of everything that an agent stores in its data directory, without their extensions. The format comes last,
@@ -99,7 +104,9 @@ const AGENT_FILES: [&str; 29] = [
 ];
 /// Time limit for the agent to free its data directory.
 const STOP_WAIT: Duration = Duration::from_secs(40);
-const STOP_INTERVAL: Duration = Duration::from_millis(100);
+/// Time limit for the servers to elect a leader.
+const ELECTION_WAIT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time limit for each question to the agent.
 const AGENT_WAIT: Duration = Duration::from_secs(10);
 
@@ -154,10 +161,14 @@ async fn run(mut flags: Reset) -> Result<(), String> {
     if is_system {
         install::undo().map_err(|failure| failure.text)?;
     }
-    if let Departure::Planned { agent: Some(agent), .. } = &departure
-        && let Err(error) = agent.ok(Request::put("/v1/agent/leave")).await
+    if let Departure::Planned { agent: Some(agent), needs_removal, .. } = &departure
+        && !leave(agent).await
+        && *needs_removal
     {
-        print_error(format_args!("The agent has not confirmed that it left: {error}"));
+        let start = if has_unit { "Run `sudo lictor init`" } else { "Start its agent" };
+        return Err(format!(
+            "this server keeps its data, because the datacenter may need it. {start} again, and check `lictor status`. -force resets it anyway"
+        ));
     }
     if has_unit {
         unit::stop().await?;
@@ -208,10 +219,11 @@ async fn plan_departure(layout: &Layout, config: &Config, is_forced: bool) -> Re
     if matches!(standing, Some(Standing::Copy { original }) if !is_here(original)) {
         return Ok(is_copy());
     }
-    if config.server && !is_forced && standing != Some(Standing::Removed) {
-        let read = |path| Request::get(path).deadline(AGENT_WAIT);
-        let leader: String = client.read(read("/v1/status/leader")).await.unwrap_or_default();
-        let peers: Vec<SocketAddr> = client.read(read("/v1/status/peers")).await.unwrap_or_default();
+    let needs_removal = config.server && !is_forced && standing != Some(Standing::Removed);
+    if needs_removal {
+        let has_leader = wait_for_leader(&client).await;
+        let request = Request::get("/v1/status/peers").deadline(AGENT_WAIT);
+        let peers: Vec<SocketAddr> = client.read(request).await.unwrap_or_default();
         let voters = peers.iter().map(|peer| {
             let member = all_servers().find(|member| rpc_address(member) == Some(*peer));
             let is_alive = member.is_some_and(|member| member.status() == "alive");
@@ -219,11 +231,33 @@ async fn plan_departure(layout: &Layout, config: &Config, is_forced: bool) -> Re
         });
         let checked = match members {
             None => Err(LeaveError::NoAgent),
-            Some(_) => check_leave(&voters.collect::<Vec<_>>(), !leader.is_empty()),
+            Some(_) => check_leave(&voters.collect::<Vec<_>>(), has_leader),
         };
         checked.map_err(|error| format!("{error}. -force resets this server anyway"))?;
     }
-    Ok(Departure::Planned { agent: members.is_some().then(|| client.into()), servers })
+    Ok(Departure::Planned { agent: members.is_some().then(|| client.into()), servers, needs_removal })
+}
+
+/// Returns whether the agent has a leader, after an election if there is one.
+async fn wait_for_leader(client: &Client) -> bool {
+    let deadline = Instant::now() + ELECTION_WAIT;
+    loop {
+        match client.read::<String>(Request::get("/v1/status/leader").deadline(AGENT_WAIT)).await {
+            Ok(leader) if leader.is_empty() && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            result => return result.is_ok_and(|leader| !leader.is_empty()),
+        }
+    }
+}
+
+/// Lets the agent leave. Returns `false`, and prints the reason, if the datacenter may still need it.
+async fn leave(agent: &Client) -> bool {
+    match agent.ok(Request::put("/v1/agent/leave")).await {
+        Ok(response) => response.warning.is_none(),
+        Err(error) => {
+            print_error(format_args!("The agent has not confirmed that it left: {error}"));
+            false
+        }
+    }
 }
 
 fn confirm(layout: &Layout, departure: &Departure) -> Result<(), String> {
@@ -250,7 +284,7 @@ async fn wait_for_stop(path: &Path) -> Result<DataDir, String> {
             Err(error) if Instant::now() >= deadline => {
                 return Err(format!("{error}\nStop the agent, and run this command again."));
             }
-            Err(_) => sleep(STOP_INTERVAL).await,
+            Err(_) => sleep(POLL_INTERVAL).await,
             locked => return locked,
         }
     }

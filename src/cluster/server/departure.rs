@@ -2,16 +2,29 @@
 
 use std::time::Duration;
 
+use tokio::time::{sleep, timeout};
+
 use super::Server;
 use crate::clock::now;
 
 /// Time limit for another server to become the leader before this one stops.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for the leader to remove this server from the Raft configuration after it has left.
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
-const REMOVAL_INTERVAL: Duration = Duration::from_millis(50);
-/// Without a leader for this time, this server has been removed. An election is usually shorter.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
+const REMOVAL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for which the others must have a leader that this server does not hear. After an election, that is true for a moment.
 const SILENCE_AFTER_REMOVAL: Duration = Duration::from_millis(1_500);
+
+/// Why the datacenter still needs a server that has left.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StillNeeded {
+    #[error("this is the only voting server, so the datacenter has no leader until it starts again")]
+    OnlyVoter,
+    #[error(
+        "no leader has removed this server from the Raft peers, so the others may lack a quorum until it starts again"
+    )]
+    NotRemoved,
+}
 
 impl Server {
     /// Lets another server lead, because this one will stop. Writes then pause for a shorter time than if the leader
@@ -20,7 +33,7 @@ impl Server {
         if !self.raft.is_leader() || self.raft.peers().len() <= 1 {
             return;
         }
-        let error = match tokio::time::timeout(TRANSFER_TIMEOUT, self.raft.transfer_leadership(None)).await {
+        let error = match timeout(TRANSFER_TIMEOUT, self.raft.transfer_leadership(None)).await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error,
             Err(_) => "no other server became the leader in time".into(),
@@ -31,23 +44,44 @@ impl Server {
         );
     }
 
-    /// Waits until the leader has removed this server from the Raft configuration, because this server has left. Does
-    /// nothing if this server still leads.
+    /// Waits until the leader has removed this server from the Raft configuration, because this server has left.
+    /// [`Server::still_needed`] has the result.
     pub async fn wait_for_removal(&self) {
-        let raft = &self.raft;
-        let removed = async {
-            let is_peer = || raft.servers().iter().any(|server| server.id == raft.id());
-            // The leader sends nothing to a removed server, not even the entry that removes it.
-            let mut had_leader = now();
-            while !raft.is_leader() && is_peer() && now() - had_leader < SILENCE_AFTER_REMOVAL {
-                if raft.leader().is_some() {
-                    had_leader = now();
-                }
-                tokio::time::sleep(REMOVAL_INTERVAL).await;
-            }
+        let wait = async || {
+            timeout(REMOVAL_TIMEOUT, self.vote_until_removed()).await.unwrap_or_else(|_| {
+                tracing::warn!("{}", StillNeeded::NotRemoved);
+                Err(StillNeeded::NotRemoved)
+            })
         };
-        if tokio::time::timeout(REMOVAL_TIMEOUT, removed).await.is_err() {
-            tracing::warn!("this server left, but is still a Raft peer: the leader removes it later");
+        self.departure.get_or_init(wait).await;
+    }
+
+    /// Returns why the datacenter needs this server although it has left.
+    pub fn still_needed(&self) -> Option<StillNeeded> {
+        self.departure.get()?.err()
+    }
+
+    /// The leader sends nothing to a removed server, not even the entry that removes it. Its silence may also mean that the
+    /// others need this server for an election, so this asks them.
+    async fn vote_until_removed(&self) -> Result<(), StillNeeded> {
+        let raft = &self.raft;
+        let mut excluded_since = None;
+        while raft.servers().iter().any(|server| server.id == raft.id()) {
+            if !raft.servers().iter().any(|server| server.votes && server.id != raft.id()) {
+                return Err(StillNeeded::OnlyVoter);
+            }
+            // A leader does not remove itself, and this server may have been elected again.
+            if raft.is_leader() {
+                let _is_repeated = raft.transfer_leadership(None).await;
+            }
+            let is_excluded =
+                raft.leader().is_none() && self.survey().await.has_leader() && raft.leader().is_none();
+            excluded_since = is_excluded.then(|| excluded_since.unwrap_or_else(now));
+            if excluded_since.is_some_and(|since| now() - since >= SILENCE_AFTER_REMOVAL) {
+                break;
+            }
+            sleep(REMOVAL_INTERVAL).await;
         }
+        Ok(())
     }
 }

@@ -13,7 +13,7 @@ mod absences;
 mod bootstrap;
 mod bootstrap_task;
 mod coordinates;
-mod departure;
+pub(super) mod departure;
 pub(super) mod health;
 mod invited_members;
 mod last_contacts;
@@ -114,6 +114,8 @@ pub struct Server {
     wrong_clocks: Mutex<Vec<(Text, i64)>>,
     /// Is held from the check of a server's removal until its write.
     removals: Arc<tokio::sync::Mutex<()>>,
+    /// Empty until this server has left.
+    departure: tokio::sync::OnceCell<Result<(), departure::StillNeeded>>,
     absences: Mutex<absences::Absences>,
     last_contacts: Mutex<last_contacts::LastContacts>,
     pub(super) write_durations: WriteDurations,
@@ -188,6 +190,7 @@ impl Server {
             supervisor: setup.supervisor.clone(),
             left_out: watch::Sender::default(),
             wrong_clocks: Mutex::default(),
+            departure: tokio::sync::OnceCell::new(),
             removals: Arc::default(),
             absences: Mutex::default(),
             last_contacts: Mutex::default(),

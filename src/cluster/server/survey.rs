@@ -52,7 +52,12 @@ impl Survey {
     pub fn may_have_leader(&self) -> bool {
         let voters = self.0.iter().filter(|server| server.votes);
         let silent = voters.clone().filter(|server| server.report.is_none()).count();
-        silent > voters.count() / 2 || self.reports().any(|report| report.has_leader)
+        silent > voters.count() / 2 || self.has_leader()
+    }
+
+    /// Returns whether a server leads, or follows a leader.
+    pub fn has_leader(&self) -> bool {
+        self.reports().any(|report| report.has_leader)
     }
 
     /// Returns how many of its proxies a server has beyond its share.

@@ -109,7 +109,7 @@ impl Server {
         )
     }
 
-    async fn survey(&self) -> Survey {
+    pub(super) async fn survey(&self) -> Survey {
         let members = server_members(&self.members.borrow(), &self.identity.datacenter);
         let (own, start) = (self.report(), Instant::now());
         let ask = |lictor_raft::Server { id, peer, votes }| {

@@ -7,6 +7,7 @@ mod client;
 mod consul_snapshot;
 mod corrections;
 mod datacenters;
+mod departures;
 mod example;
 mod external_checks;
 mod external_database;
@@ -64,6 +65,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     consul_snapshot::SCENARIOS,
     corrections::SCENARIOS,
     datacenters::SCENARIOS,
+    departures::SCENARIOS,
     example::SCENARIOS,
     external_checks::SCENARIOS,
     external_database::SCENARIOS,

@@ -65,7 +65,11 @@ async fn join(call: Call) -> Outcome {
 /// Leaves the pool. The response is sent before the agent closes its connections.
 async fn leave(call: Call) -> Outcome {
     call.api.agent.leave().await;
-    Ok(Reply::empty().last())
+    let reply = Reply::empty().last();
+    Ok(match call.api.cluster.server().and_then(|server| server.still_needed()) {
+        Some(reason) => reply.with_warning(&reason.to_string()),
+        None => reply,
+    })
 }
 
 async fn shutdown(call: Call) -> Outcome {
