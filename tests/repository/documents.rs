@@ -149,11 +149,10 @@ fn changelog_and_check_of_an_upgrade_have_the_version_of_the_program() {
         ("docs/upgrade.md", format!("grep 'lictor {version} on all agents'")),
         ("docs/upgrade.md", format!("Tags.lictor != \"{version}\"")),
         ("docs/upgrade.md", format!("apt install ./lictor_{version}_amd64.deb")),
-        ("docs/install.md", format!("apt install ./lictor_{version}_amd64.deb")),
-        ("docs/install.md", format!("lictor:{version} agent")),
     ] {
         assert!(fs::read_to_string(path).unwrap().contains(&text), "{path} lacks {text}");
     }
+    assert!(!fs::read_to_string("docs/install.md").unwrap().contains(version), "a guide names no version");
 }
 
 /// Returns whether a page has a heading with this anchor.
