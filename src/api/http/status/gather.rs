@@ -170,9 +170,9 @@ async fn read_leader<S: Source>(source: &S) -> (Option<String>, Vec<Problem>) {
         () = has_no_leader => not_known(Code::Unknown, "the servers", "No cluster leader"),
     };
     match leader.await {
-        // The election may have ended while the request for the problems was held.
-        Some(address) if address.is_empty() => (read().await.or(Some(address)), problems),
-        leader => (leader, problems),
+        // The leader may have changed while the request for the problems was held.
+        Some(earlier) => (read().await.or(Some(earlier)), problems),
+        None => (None, problems),
     }
 }
 
