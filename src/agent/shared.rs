@@ -270,7 +270,9 @@ impl Shared {
         };
         let (left, ()) = tokio::join!(self.membership.leave(), wan);
         if let Some(server) = self.cluster.server() {
-            server.wait_for_removal().await;
+            // The other servers do not respond to a host that `lictor remove` has taken out.
+            let removed = self.keeper.as_ref().map(|keeper| keeper.removed.clone()).unwrap_or_default();
+            removed.run_until_cancelled(server.wait_for_removal()).await;
         }
         left
     }

@@ -409,8 +409,13 @@ impl Raft {
         }
     }
 
+    /// Returns the other servers that answer the heartbeats of this leader.
+    pub fn answering(&self) -> Vec<ServerId> {
+        self.network.election().answering(Instant::now())
+    }
+
     /// Returns whether a voter answers the heartbeats of this leader, or has not had the time to answer the first one.
-    pub fn is_in_contact(&self, voter: ServerId) -> bool {
+    pub fn may_be_answering(&self, voter: ServerId) -> bool {
         let election = self.network.election();
         election.time_since_answer(voter, Instant::now()).is_some_and(|time| time < election.timing().lost)
     }

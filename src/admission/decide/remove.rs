@@ -84,7 +84,7 @@ pub enum LeaveError {
     NoLeader,
     #[error("this is the only voting server, so its datacenter would end with it; add another one first")]
     OnlyVoter,
-    #[error("only {alive} of the {others} other voting servers are alive, so there would be no quorum")]
+    #[error("too few other voting servers respond ({alive} of {others}), so there would be no quorum")]
     NoQuorum { alive: usize, others: usize },
 }
 

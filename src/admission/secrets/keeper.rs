@@ -57,7 +57,7 @@ pub struct Keeper {
     /// Cancelled once this agent has secrets, or has tried to fetch them. Other members would refuse it before.
     pub may_join: CancellationToken,
     /// Cancelled once the servers have said that this host was removed.
-    pub(crate) removed: CancellationToken,
+    pub removed: CancellationToken,
 }
 
 /// Addresses at which an operator expects a server.

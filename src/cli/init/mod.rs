@@ -3,6 +3,7 @@
 mod again;
 pub mod at_start;
 mod consul;
+mod departure;
 mod flags;
 mod health;
 mod host_state;

@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -11,34 +10,26 @@ use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use super::{
+    departure::{Departure, check_server, free_name, leave, plan_departure, refusal},
     layout::{
         ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, HTTPS, KEYS, KNOWN, Layout, OWN_CONFIG,
         SECRETS, volume,
     },
-    servers::{Servers, own_client},
     setup::entries,
     unit,
 };
 use crate::{
-    client::{Client, Request, block_on},
+    client::block_on,
     dns::install,
     failure::{Failure, Outcome},
     output::{print_error, report},
 };
-use lictor_admission::{
-    SNAPSHOT_FILE,
-    decide::remove::{LeaveError, Voter, check_leave},
-    standing::COPY_FILE,
-};
-use lictor_api::http::status::Member;
+use lictor_admission::{SNAPSHOT_FILE, standing::COPY_FILE};
 use lictor_cluster::data_dir::{BACKUPS_DIRECTORY, DataDir};
-use lictor_config::Config;
 use lictor_io::{
     atomic_file::{self, with_path},
     host,
-    net::{has_address, own_addresses},
 };
-use lictor_rpc::Standing;
 
 #[derive(Args)]
 pub struct Reset {
@@ -54,19 +45,6 @@ pub struct Reset {
     /// the directory of `lictor init -dir`
     #[arg(long, value_name = "DIRECTORY")]
     dir: Option<PathBuf>,
-}
-
-/// What a reset does in the datacenter.
-enum Departure {
-    /// Nothing, for this reason.
-    Skipped(String),
-    /// The agent leaves if it runs, and these servers end the token of the host.
-    Planned {
-        agent: Option<Box<Client>>,
-        servers: Servers,
-        /// Whether the data stays unless the agent confirms that it is no longer a Raft peer.
-        needs_removal: bool,
-    },
 }
 
 /// The names of everything that an agent stores in its data directory, without their extensions. The format comes last,
@@ -104,11 +82,7 @@ const AGENT_FILES: [&str; 29] = [
 ];
 /// Time limit for the agent to free its data directory.
 const STOP_WAIT: Duration = Duration::from_secs(40);
-/// Time limit for the servers to elect a leader.
-const ELECTION_WAIT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time limit for each question to the agent.
-const AGENT_WAIT: Duration = Duration::from_secs(10);
+const STOP_INTERVAL: Duration = Duration::from_millis(100);
 
 pub fn reset(flags: Reset) -> Outcome {
     block_on(Box::pin(async { run(flags).await.map_err(|text| Failure::new(format!("Error: {text}"))) }))
@@ -156,6 +130,12 @@ async fn run(mut flags: Reset) -> Result<(), String> {
     }
     if !flags.yes {
         confirm(&layout, &departure)?;
+        // A server may have failed while the question was open.
+        if let Departure::Planned { agent: Some(agent), servers, needs_removal: true } = &departure
+            && let Some(config) = &config
+        {
+            check_server(agent, config, servers).await.map_err(refusal)?;
+        }
     }
 
     if is_system {
@@ -187,79 +167,6 @@ async fn run(mut flags: Reset) -> Result<(), String> {
     remove_config(&layout)
 }
 
-/// Finds out whether the host can leave.
-///
-/// # Errors
-/// If it is a server that must stay, unless `is_forced`.
-async fn plan_departure(layout: &Layout, config: &Config, is_forced: bool) -> Result<Departure, String> {
-    let is_copy =
-        || Departure::Skipped(format!("it is a copy of {}, which stays a member", config.node_name));
-    if layout.data.join(COPY_FILE).exists() {
-        return Ok(is_copy());
-    }
-    let client = own_client(layout, config)?;
-    client.omit_hidden_warning();
-    let members =
-        client.read::<Vec<Member>>(Request::get("/v1/agent/members").deadline(AGENT_WAIT)).await.ok();
-    let is_own = |member: &&Member| member.name.eq_ignore_ascii_case(&config.node_name);
-    let rpc_address = |member: &Member| member.address(member.tag("port")).parse::<SocketAddr>().ok();
-    let all_servers = || members.iter().flatten().filter(|member| member.is_server());
-    let others = all_servers().filter(|member| !is_own(member) && member.status() == "alive");
-    let servers = Servers::new(config, &layout.data, others.filter_map(rpc_address).collect())?;
-
-    // While no agent runs here, any that responds under this name is another one.
-    let own =
-        members.iter().flatten().find(is_own).and_then(|own| own.address("0").parse::<SocketAddr>().ok());
-    let standing = servers.standing(own.map_or(Ipv4Addr::UNSPECIFIED.into(), |own| own.ip()), false).await;
-    // The other agent is the own one if this command cannot reach its API.
-    // A successful bind would prove nothing, because `ip_nonlocal_bind` allows every address.
-    let is_here = |ip: IpAddr| {
-        ip.is_loopback() && has_address(ip) || own_addresses().iter().any(|address| address.ip == ip)
-    };
-    if matches!(standing, Some(Standing::Copy { original }) if !is_here(original)) {
-        return Ok(is_copy());
-    }
-    let needs_removal = config.server && !is_forced && standing != Some(Standing::Removed);
-    if needs_removal {
-        let has_leader = wait_for_leader(&client).await;
-        let request = Request::get("/v1/status/peers").deadline(AGENT_WAIT);
-        let peers: Vec<SocketAddr> = client.read(request).await.unwrap_or_default();
-        let voters = peers.iter().map(|peer| {
-            let member = all_servers().find(|member| rpc_address(member) == Some(*peer));
-            let is_alive = member.is_some_and(|member| member.status() == "alive");
-            Voter { is_own: member.as_ref().is_some_and(is_own), is_alive }
-        });
-        let checked = match members {
-            None => Err(LeaveError::NoAgent),
-            Some(_) => check_leave(&voters.collect::<Vec<_>>(), has_leader),
-        };
-        checked.map_err(|error| format!("{error}. -force resets this server anyway"))?;
-    }
-    Ok(Departure::Planned { agent: members.is_some().then(|| client.into()), servers, needs_removal })
-}
-
-/// Returns whether the agent has a leader, after an election if there is one.
-async fn wait_for_leader(client: &Client) -> bool {
-    let deadline = Instant::now() + ELECTION_WAIT;
-    loop {
-        match client.read::<String>(Request::get("/v1/status/leader").deadline(AGENT_WAIT)).await {
-            Ok(leader) if leader.is_empty() && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-            result => return result.is_ok_and(|leader| !leader.is_empty()),
-        }
-    }
-}
-
-/// Lets the agent leave. Returns `false`, and prints the reason, if the datacenter may still need it.
-async fn leave(agent: &Client) -> bool {
-    match agent.ok(Request::put("/v1/agent/leave")).await {
-        Ok(response) => response.warning.is_none(),
-        Err(error) => {
-            print_error(format_args!("The agent has not confirmed that it left: {error}"));
-            false
-        }
-    }
-}
-
 fn confirm(layout: &Layout, departure: &Departure) -> Result<(), String> {
     let start = match departure {
         Departure::Skipped(reason) => format!("Only this host changes: {reason}. It"),
@@ -284,19 +191,9 @@ async fn wait_for_stop(path: &Path) -> Result<DataDir, String> {
             Err(error) if Instant::now() >= deadline => {
                 return Err(format!("{error}\nStop the agent, and run this command again."));
             }
-            Err(_) => sleep(POLL_INTERVAL).await,
+            Err(_) => sleep(STOP_INTERVAL).await,
             locked => return locked,
         }
-    }
-}
-
-async fn free_name(servers: &Servers, config: &Config) {
-    let Config { node_name, datacenter, .. } = config;
-    match servers.leave().await {
-        Ok(()) => report(format!("{node_name} has left {datacenter}, and its name is free.")),
-        Err(error) => print_error(format_args!(
-            "No server has ended the token of this host ({error}). If `lictor hosts` still lists it, run `sudo lictor remove -datacenter {datacenter} {node_name}` on the first server."
-        )),
     }
 }
 

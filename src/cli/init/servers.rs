@@ -75,6 +75,12 @@ impl Servers {
         standing::ask(&self.connector, &self.addresses, action).await
     }
 
+    /// Returns whether a server responds right now. Gossip notices a failure only after some seconds.
+    pub async fn responds(&self, server: SocketAddr) -> bool {
+        let request = HostRequest { action: HostAction::Authorities, origin: None, id: None };
+        matches!(timeout(SERVER_WAIT, request.send(&self.connector, server)).await, Ok(Ok(_)))
+    }
+
     /// Returns the certificate authorities that this host trusts, as DER.
     pub fn authorities(&self) -> Result<Vec<Vec<u8>>, String> {
         self.connector.tls.as_ref().map_or(Ok(Vec::new()), AgentTls::authorities)

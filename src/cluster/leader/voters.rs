@@ -42,6 +42,8 @@ pub struct Input<'a> {
     pub members: &'a ServerMembers,
     /// The Raft configuration.
     pub servers: &'a [Server],
+    /// The Raft IDs of the other servers that answer heartbeats. Polls notice a failure later, and skip servers that have left.
+    pub answering: Vec<u64>,
     pub autopilot: &'a Autopilot,
     pub datacenter_id: Uuid,
     /// Term and index of the last entry in the leader's log.
@@ -285,7 +287,8 @@ impl Voters {
     /// Returns the next change to the Raft configuration.
     fn change(&self, input: &Input, now: Instant) -> Option<Action> {
         let has_left = |server: &&Server| status(input, server) == Some(Status::Left);
-        if let Some(server) = self.others(input).find(has_left) {
+        if let Some(server) = self.others(input).filter(has_left).find(|server| self.is_spare(input, server))
+        {
             return Some(Action::Remove { id: server.id, failed: None });
         }
         let voters = input.servers.iter().filter(|server| server.votes);
@@ -299,6 +302,14 @@ impl Voters {
             .or_else(|| self.update(input))
             .or_else(|| self.add(input))
             .or_else(|| self.promote(input, now))
+    }
+
+    /// Returns whether a majority of the other voters answers. Otherwise the removal of this server could be neither completed
+    /// nor taken back, and its return would not restore the quorum.
+    fn is_spare(&self, input: &Input, server: &Server) -> bool {
+        let remaining = input.servers.iter().filter(|other| other.votes && other.id != server.id);
+        let answers = |other: &&Server| other.id == self.raft_id || input.answering.contains(&other.id);
+        2 * remaining.clone().filter(answers).count() > remaining.count()
     }
 
     fn others<'a>(&self, input: &Input<'a>) -> impl Iterator<Item = &'a Server> {

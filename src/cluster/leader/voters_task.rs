@@ -122,6 +122,7 @@ impl VotersTask {
                 &Input {
                     members: &pool,
                     servers: &servers,
+                    answering: raft.answering(),
                     autopilot: configured.unwrap_or(&stored),
                     datacenter_id,
                     last_log: (last_term, last_index),

@@ -38,7 +38,7 @@ impl Server {
     pub async fn wait_for_health(&self) {
         let is_outdated = |id: ServerId| {
             let is_silent = self.health().get(&id).is_none_or(|health| health.fault == Some(Fault::Silent));
-            is_silent && self.raft.is_in_contact(id)
+            is_silent && self.raft.may_be_answering(id)
         };
         let deadline = now() + POLL_WAIT;
         while now() < deadline && self.raft.servers().iter().any(|server| is_outdated(server.id)) {

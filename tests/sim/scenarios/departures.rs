@@ -11,7 +11,11 @@ use crate::{
 scenarios![
     status_waits_for_an_election: 0..3,
     status_does_not_call_a_restarted_server_silent: 0..3,
+    status_names_the_leader_that_has_answered,
     reset_waits_for_an_election,
+    reset_counts_only_voters_that_respond: 0..4,
+    reset_of_a_removed_server_prints_no_warning,
+    quorum_returns_with_a_server_that_has_left: 0..2,
     leaving_server_votes_until_it_is_removed: 0..4,
     reset_keeps_the_data_of_a_server_that_was_not_removed,
     simultaneous_resets_keep_one_server: 0..2,
@@ -24,6 +28,14 @@ fn two_servers() -> [Site; 2] {
     wait_for("two voters", || (elm.voters() == 2).then_some(()), || oak.log());
     sleep(1);
     [oak, elm]
+}
+
+/// Returns a leader and two followers. Their votes are committed, so they can do without it.
+fn three_servers() -> [Site; 3] {
+    let sites = servers();
+    let leader = sites[0].agent.as_ref().unwrap();
+    sites[1..].iter().for_each(|site| leader.wait_for_log(&format!("({}:8300) a vote", site.address)));
+    sites
 }
 
 fn start_reset(site: &Site) -> Process {
@@ -53,7 +65,7 @@ fn status_waits_for_an_election() {
 }
 
 fn status_does_not_call_a_restarted_server_silent() {
-    let [oak, mut elm, _yew] = servers();
+    let [oak, mut elm, _yew] = three_servers();
     elm.stop();
     oak.wait_for_problem(&["does not respond"]);
     elm.restart();
@@ -70,6 +82,41 @@ fn reset_waits_for_an_election() {
     links().heal();
     reset.finish(DEADLINE).success();
     assert_leads_alone(&oak);
+}
+
+fn status_names_the_leader_that_has_answered() {
+    let [oak, elm, _yew] = three_servers();
+    oak.agent.as_ref().unwrap().signal("STOP");
+    let printed = elm.run(&["status"]).text();
+    assert!(printed.contains("leader elm") || printed.contains("leader yew"), "{printed}");
+}
+
+/// Gossip needs some seconds to notice the failure.
+fn reset_counts_only_voters_that_respond() {
+    let [oak, elm, yew] = three_servers();
+    let (failing, signal) =
+        [(&oak, "KILL"), (&oak, "STOP"), (&yew, "KILL"), (&yew, "STOP")][seed() as usize % 4];
+    failing.agent.as_ref().unwrap().signal(signal);
+    let refused = start_reset(&elm).finish(DEADLINE);
+    assert!(refused.stderr.contains("there would be no quorum"), "{}", refused.text());
+    assert_eq!(elm.request(&oak.token("admin"), "PUT", "/v1/kv/key", "").0, 200);
+}
+
+fn reset_of_a_removed_server_prints_no_warning() {
+    let [oak, _elm, yew] = three_servers();
+    oak.run(&["remove", "yew"]).success();
+    let finished = start_reset(&yew).finish(DEADLINE);
+    assert!(finished.is_success() && !finished.text().contains("Warning"), "{}", finished.text());
+}
+
+/// If the leader began to remove the server, only the failed one could complete that.
+fn quorum_returns_with_a_server_that_has_left() {
+    let [oak, mut elm, yew] = three_servers();
+    yew.agent.as_ref().unwrap().signal(["KILL", "STOP"][seed() as usize % 2]);
+    sleep(1);
+    assert!(elm.run(&["leave"]).stderr.contains("may lack a quorum"));
+    elm.restart();
+    assert_eq!(oak.administer("/v1/kv/key", &json!(1)), true);
 }
 
 /// Either server may win the election after the pause.

@@ -47,6 +47,7 @@ impl Scene {
         Input {
             members,
             servers,
+            answering: self.running.values().map(|server| server.raft_id).collect(),
             autopilot,
             datacenter_id: DATACENTER,
             last_log: LAST_LOG,

@@ -65,6 +65,12 @@ impl Election {
         Some(now - self.leading.answered.get(&server).copied().unwrap_or(since))
     }
 
+    /// Returns the other servers that answer the heartbeats of this leader.
+    pub fn answering(&self, now: Instant) -> Vec<ServerId> {
+        let recent = self.leading.answered.iter().filter(|(_, sent)| now - **sent < self.timing.lost);
+        recent.map(|(server, _)| *server).collect()
+    }
+
     /// Records that this server has applied the first entry of its term, so that it has all confirmed writes.
     pub fn first_entry_applied(&mut self, term: u64) {
         self.leading.is_ready |= self.leading.term == Some(term);

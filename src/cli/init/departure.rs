@@ -1,0 +1,147 @@
+//! Takes a host out of its datacenter for `lictor reset`, unless the other servers need it.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    layout::Layout,
+    servers::{Servers, own_client},
+};
+use crate::{
+    client::{Client, Request},
+    output::{print_error, report},
+};
+use lictor_admission::{
+    decide::remove::{LeaveError, Voter, check_leave},
+    standing::COPY_FILE,
+};
+use lictor_api::http::status::Member;
+use lictor_config::Config;
+use lictor_io::net::{has_address, own_addresses};
+use lictor_rpc::Standing;
+
+/// What a reset does in the datacenter.
+pub enum Departure {
+    /// Nothing, for this reason.
+    Skipped(String),
+    /// The agent leaves if it runs, and these servers end the token of the host.
+    Planned {
+        agent: Option<Box<Client>>,
+        servers: Servers,
+        /// Whether the data stays unless the agent confirms that it is no longer a Raft peer.
+        needs_removal: bool,
+    },
+}
+
+/// Time limit for the servers to elect a leader.
+const ELECTION_WAIT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time limit for each question to the agent.
+const AGENT_WAIT: Duration = Duration::from_secs(10);
+
+/// Finds out whether the host can leave.
+///
+/// # Errors
+/// If it is a server that must stay, unless `is_forced`.
+pub async fn plan_departure(layout: &Layout, config: &Config, is_forced: bool) -> Result<Departure, String> {
+    let is_copy =
+        || Departure::Skipped(format!("it is a copy of {}, which stays a member", config.node_name));
+    if layout.data.join(COPY_FILE).exists() {
+        return Ok(is_copy());
+    }
+    let client = own_client(layout, config)?;
+    client.omit_hidden_warning();
+    let members = read::<Vec<Member>>(&client, "/v1/agent/members").await.ok();
+    let is_own = |member: &&Member| member.name.eq_ignore_ascii_case(&config.node_name);
+    let all_servers = members.iter().flatten().filter(|member| member.is_server());
+    let others = all_servers.filter(|member| !is_own(member) && member.status() == "alive");
+    let servers = Servers::new(config, &layout.data, others.filter_map(rpc_address).collect())?;
+
+    // While no agent runs here, any that responds under this name is another one.
+    let own =
+        members.iter().flatten().find(is_own).and_then(|own| own.address("0").parse::<SocketAddr>().ok());
+    let standing = servers.standing(own.map_or(Ipv4Addr::UNSPECIFIED.into(), |own| own.ip()), false).await;
+    // The other agent is the own one if this command cannot reach its API.
+    // A successful bind would prove nothing, because `ip_nonlocal_bind` allows every address.
+    let is_here = |ip: IpAddr| {
+        ip.is_loopback() && has_address(ip) || own_addresses().iter().any(|address| address.ip == ip)
+    };
+    if matches!(standing, Some(Standing::Copy { original }) if !is_here(original)) {
+        return Ok(is_copy());
+    }
+    let needs_removal = config.server && !is_forced && standing != Some(Standing::Removed);
+    if needs_removal {
+        check_server(&client, config, &servers).await.map_err(refusal)?;
+    }
+    Ok(Departure::Planned {
+        agent: (needs_removal || members.is_some()).then(|| client.into()),
+        servers,
+        needs_removal,
+    })
+}
+
+/// Checks that the other servers would have a quorum without this one.
+pub async fn check_server(agent: &Client, config: &Config, servers: &Servers) -> Result<(), LeaveError> {
+    let has_leader = wait_for_leader(agent).await?;
+    let members: Vec<Member> = read(agent, "/v1/agent/members").await?;
+    let peers: Vec<SocketAddr> = read(agent, "/v1/status/peers").await?;
+    let voter = async |peer: SocketAddr| {
+        let member = members.iter().find(|member| member.is_server() && rpc_address(member) == Some(peer));
+        let is_own = member.is_some_and(|member| member.name.eq_ignore_ascii_case(&config.node_name));
+        let is_alive =
+            member.is_some_and(|member| member.status() == "alive") && servers.responds(peer).await;
+        Voter { is_own, is_alive }
+    };
+    check_leave(&join_all(peers.into_iter().map(voter)).await, has_leader)
+}
+
+pub fn refusal(error: LeaveError) -> String {
+    format!("{error}. -force resets this server anyway")
+}
+
+fn rpc_address(member: &Member) -> Option<SocketAddr> {
+    member.address(member.tag("port")).parse().ok()
+}
+
+async fn read<T: DeserializeOwned>(agent: &Client, path: &'static str) -> Result<T, LeaveError> {
+    agent.read(Request::get(path).deadline(AGENT_WAIT)).await.map_err(|_| LeaveError::NoAgent)
+}
+
+/// Returns whether the agent has a leader, after an election if there is one.
+async fn wait_for_leader(agent: &Client) -> Result<bool, LeaveError> {
+    let deadline = Instant::now() + ELECTION_WAIT;
+    while read::<String>(agent, "/v1/status/leader").await?.is_empty() {
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(true)
+}
+
+/// Lets the agent leave. Returns `false`, and prints the reason, if the datacenter may still need it.
+pub async fn leave(agent: &Client) -> bool {
+    match agent.ok(Request::put("/v1/agent/leave")).await {
+        Ok(response) => response.warning.is_none(),
+        Err(error) => {
+            print_error(format_args!("The agent has not confirmed that it left: {error}"));
+            false
+        }
+    }
+}
+
+pub async fn free_name(servers: &Servers, config: &Config) {
+    let Config { node_name, datacenter, .. } = config;
+    match servers.leave().await {
+        Ok(()) => report(format!("{node_name} has left {datacenter}, and its name is free.")),
+        Err(error) => print_error(format_args!(
+            "No server has ended the token of this host ({error}). If `lictor hosts` still lists it, run `sudo lictor remove -datacenter {datacenter} {node_name}` on the first server."
+        )),
+    }
+}
