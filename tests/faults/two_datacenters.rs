@@ -3,9 +3,24 @@
 use std::{fs, process::Command};
 
 use hickory_proto::rr::RecordType;
+use serde_json::Value;
 
 use crate::network::Network;
 use crate::support::{self, Folder, LICTOR, examples, request, try_ask, wait_for};
+
+/// A replica has an age once its first copy is complete.
+fn wait_for_replica_of_south() {
+    let metrics = || request(([127, 0, 3, 4], 8500).into(), "GET", "/v1/agent/metrics", "").1;
+    let is_age =
+        |gauge: &Value| gauge["Name"] == "lictor.fir.replica.age" && gauge["Labels"]["datacenter"] == "south";
+    let has_age = || {
+        // A query starts the replica only once the agent has learned of the datacenter, which has just joined.
+        try_ask(([127, 0, 3, 4], 8600).into(), "web.service.south.consul", RecordType::A).ok()?;
+        let metrics: Value = serde_json::from_str(&metrics()).ok()?;
+        metrics["Gauges"].as_array()?.iter().any(is_age).then_some(())
+    };
+    wait_for("the replica of south", has_age, metrics);
+}
 
 #[test]
 fn commands_of_the_example_work() {
@@ -20,6 +35,9 @@ fn commands_of_the_example_work() {
         let readme = fs::read_to_string(folder.join("README.md")).unwrap();
         let mut steps = 0;
         for line in readme.lines() {
+            if line == "./cluster cut" {
+                wait_for_replica_of_south();
+            }
             if line.starts_with("./cluster ") {
                 run(line);
             } else if line.starts_with("lictor ") {
