@@ -34,7 +34,7 @@ pub enum Departure {
     Planned {
         agent: Option<Box<Client>>,
         servers: Servers,
-        /// Whether the data stays unless the agent confirms that it is no longer a Raft peer.
+        /// Whether this server must leave Raft before its data may be deleted.
         needs_removal: bool,
     },
 }

@@ -12,7 +12,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for the leader to remove this server from the Raft configuration after it has left.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time for which the others must have a leader that this server does not hear. After an election, that is true for a moment.
+/// This server counts as removed once the others have had a leader for this long without it receiving a heartbeat. A shorter
+/// gap is normal after an election.
 const SILENCE_AFTER_REMOVAL: Duration = Duration::from_millis(1_500);
 
 /// Why the datacenter still needs a server that has left.

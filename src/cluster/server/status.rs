@@ -22,7 +22,7 @@ use lictor_rpc as rpc;
 /// Interval at which a follower asks the leader for the summary, and the age at which it does not count any more.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
-/// Time limit for the leader's next poll of the other servers.
+/// Longest wait for the results of the leader's next health poll.
 const POLL_WAIT: Duration = Duration::from_secs(3);
 const POLL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
