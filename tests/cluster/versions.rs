@@ -188,12 +188,8 @@ fn both_commands_agree_at_both_agents_whichever_is_upgraded() {
                 metrics.lines().filter_map(|line| line.strip_prefix("lictor_problems{")?.split('}').next());
             BTreeSet::from_iter(series.map(String::from))
         });
-        let [mut expected, current] = if server == released { [of_oak, of_fir] } else { [of_fir, of_oak] };
+        let [expected, current] = if server == released { [of_oak, of_fir] } else { [of_fir, of_oak] };
         assert!(!expected.is_empty());
-        // These are the only kinds that the release lacks.
-        expected.extend(
-            ["check_stopped", "host_missing", "instance_removed"].map(|kind| format!("kind={kind:?}")),
-        );
         assert_eq!(current, expected);
     }
 }

@@ -106,6 +106,11 @@ pub fn first_released_program() -> Option<PathBuf> {
     existing(released_path().with_file_name("0.1.0/lictor"), "build-release")
 }
 
+/// Returns 0.2.0, which announces no restart. Its tests run only on request.
+pub fn second_released_program() -> Option<PathBuf> {
+    existing(released_path().with_file_name("0.2.0/lictor"), "build-release --older")
+}
+
 /// Returns a build before 0.1.0 that has no named ports, templated policies, IDs of datacenters or reports of health.
 /// Its tests run only on request, so they have `#[ignore]`.
 pub fn program_without_named_ports() -> Option<PathBuf> {
