@@ -10,7 +10,6 @@ use std::{
     time::Duration,
 };
 
-use nix::sys::resource::{Resource, getrlimit};
 use tokio::{
     sync::{Notify, Semaphore, mpsc, oneshot, watch},
     task::{AbortHandle, JoinSet},
@@ -357,8 +356,7 @@ impl Shared {
 /// Returns half of the process' limit of file descriptors. The other half remains for clients if many targets
 /// do not respond.
 fn connections_max() -> usize {
-    let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft);
-    usize::try_from(limit / 2).unwrap_or(usize::MAX).clamp(1, Semaphore::MAX_PERMITS)
+    (lictor_io::net::descriptors_max() / 2).clamp(1, Semaphore::MAX_PERMITS)
 }
 
 async fn run_probe_loop(

@@ -96,6 +96,15 @@ pub fn system_file(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
+/// Returns the text of a file with settings of the system, such as `/etc/resolv.conf`. A missing one is empty.
+pub fn settings_file(path: &str, bytes_max: u64) -> io::Result<String> {
+    if_simulated!(|_world| Ok(String::new()));
+    match crate::plain_text::read(path.as_ref(), bytes_max) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        bytes => Ok(String::from_utf8_lossy(&bytes?).into_owned()),
+    }
+}
+
 /// Returns a text that changes with each boot of this host. It is empty if the system has none.
 pub fn boot_id() -> String {
     if_simulated!(|world| world.boot_id());

@@ -131,6 +131,19 @@ impl Job {
         }
     }
 
+    /// Records a fault that has done harm. It is a problem at once, and until it has not occurred for
+    /// [`ATTEMPT_AGE_MAX`]. Returns whether that problem begins now.
+    pub fn occurred(&self, part: &str, cause: impl Display) -> bool {
+        let now = Instant::now();
+        let mut failing = lock(&self.0.failing);
+        let since =
+            failing.get(part).filter(|former| !former.is_over(now)).map(|former| former.failure.since);
+        let failure =
+            Failure { code: self.0.code, since: since.unwrap_or_else(clock::utc), cause: Cause::new(cause) };
+        failing.insert(part.into(), Failing { failure, due: now, attempted: Some(now) });
+        since.is_none()
+    }
+
     fn add(
         &self,
         all: &mut BTreeMap<String, Failing>,
@@ -198,6 +211,18 @@ mod tests {
         assert_eq!(causes(&supervisor), ["third"]);
         drop(job);
         assert!(causes(&supervisor).is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn fault_that_has_occurred_is_a_problem_at_once_and_ends_by_itself() {
+        let supervisor = Supervisor::default();
+        let job = supervisor.job(Code::HttpLimitReached);
+        for _ in 0..2 {
+            assert!(job.occurred("total", "first") && !job.occurred("total", "second"));
+            assert_eq!(causes(&supervisor), ["second"]);
+            advance(ATTEMPT_AGE_MAX).await;
+            assert!(causes(&supervisor).is_empty());
+        }
     }
 
     #[tokio::test(start_paused = true)]

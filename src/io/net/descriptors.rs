@@ -5,7 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nix::libc::{EMFILE, ENFILE};
+use nix::{
+    libc::{EMFILE, ENFILE},
+    sys::resource::{Resource, getrlimit},
+};
 
 use crate::shortage::open_descriptor;
 
@@ -29,6 +32,13 @@ impl AcceptErrors {
             );
         }
     }
+}
+
+/// Returns the limit of open files of this process.
+pub fn descriptors_max() -> usize {
+    if_simulated!(|_world| 65_536);
+    let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft);
+    usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
 /// Returns whether this process can open another socket or file.

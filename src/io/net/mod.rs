@@ -26,12 +26,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use client_limit::{ClientLimiter, ClientLimits, LimitReached, Permit};
 pub use datagram::{BoundDatagram, Datagram};
-pub use descriptors::{AcceptErrors, has_free_descriptor};
+pub use descriptors::{AcceptErrors, descriptors_max, has_free_descriptor};
 pub use listen::{Accept, BoundListener, Listener, bind, bind_even_if_absent, serve};
 #[cfg(any(test, debug_assertions))]
 pub use lookup::fuzz;
 pub use lookup::{connect_to_host, lookup, lookup_blocking, name_servers};
-pub use own_address::{InterfaceKind, OwnAddress, has_address, own_addresses, source_for};
+pub use own_address::{DUMMY_ADDRESS, InterfaceKind, OwnAddress, has_address, own_addresses, source_for};
 pub use stream::{Stream, close_if_peer_dies, close_if_peer_stalls, connect};
 
 /// A connection of any kind. Protocols are compiled for each type of stream, so they should get only this one.

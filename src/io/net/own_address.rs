@@ -1,6 +1,6 @@
 //! The IP addresses of this host, and which of them it uses to reach another host.
 
-use std::net::{IpAddr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use nix::net::if_::InterfaceFlags;
 
@@ -49,11 +49,14 @@ impl InterfaceKind {
     }
 }
 
+/// The address that lictor gives to a link that only needs to have one (RFC 7600). No other host can reach it.
+pub const DUMMY_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
+
 /// The flags of an IPv6 address that is temporary, is a duplicate, or is still being checked for that.
 const IPV6_UNUSABLE: u32 = 0x01 | 0x08 | 0x40;
 
 /// Returns the addresses of this host in the order of `ip address`. Leaves out those of the loopback interface, link-local
-/// ones, and temporary ones of IPv6.
+/// ones, [`DUMMY_ADDRESS`], and temporary ones of IPv6.
 pub fn own_addresses() -> Vec<OwnAddress> {
     if_simulated!(|world| Vec::from_iter(
         world.address().map(|ip| OwnAddress { interface: "eth0".into(), ip })
@@ -64,7 +67,7 @@ pub fn own_addresses() -> Vec<OwnAddress> {
     let addresses = external.filter_map(|entry| {
         let address = entry.address?;
         let ip = match address.as_sockaddr_in() {
-            Some(v4) => Some(v4.ip()).filter(|ip| !ip.is_link_local())?.into(),
+            Some(v4) => Some(v4.ip()).filter(|ip| !ip.is_link_local() && *ip != DUMMY_ADDRESS)?.into(),
             None => {
                 let ip = address.as_sockaddr_in6()?.ip();
                 (!ip.is_unicast_link_local() && !unusable.contains(&ip)).then_some(ip)?.into()
