@@ -14,7 +14,7 @@ use nix::{
 
 use super::template::Interface;
 use lictor_dns::covers;
-use lictor_io::host;
+use lictor_io::{host, net::DUMMY_ADDRESS};
 
 const FLAGS: [(InterfaceFlags, &str); 5] = [
     (InterfaceFlags::IFF_UP, "up"),
@@ -24,7 +24,7 @@ const FLAGS: [(InterfaceFlags, &str); 5] = [
     (InterfaceFlags::IFF_MULTICAST, "multicast"),
 ];
 
-/// Returns all IP addresses of this host in the order of `ip address`.
+/// Returns all IP addresses of this host in the order of `ip address`, except [`DUMMY_ADDRESS`].
 pub(super) fn read() -> Result<Vec<Interface>, String> {
     let entries = getifaddrs().map_err(|error| format!("cannot list the addresses of this host: {error}"))?;
     let [v4, v6] =
@@ -38,7 +38,8 @@ pub(super) fn read() -> Result<Vec<Interface>, String> {
             FLAGS.iter().filter(|(flag, _)| entry.flags.contains(*flag)).map(|(_, name)| *name).collect();
         Some(Interface { name: name.into(), ip, prefix, flags, has_default_route: default == Some(name) })
     });
-    let mut interfaces: Vec<Interface> = interfaces.collect();
+    let mut interfaces: Vec<Interface> =
+        interfaces.filter(|interface| interface.ip != DUMMY_ADDRESS).collect();
     interfaces.sort_by_cached_key(|interface| if_nametoindex(&*interface.name).ok());
     Ok(interfaces)
 }

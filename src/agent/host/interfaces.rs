@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use lictor_catalog::Network;
 use lictor_config::{ip_of, network_of};
 use lictor_dns::{Settings, is_private};
-use lictor_io::{clock::next_round, host};
+use lictor_io::{clock::next_round, host, net::DUMMY_ADDRESS};
 
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -41,7 +41,7 @@ pub fn public_address(bind: IpAddr) -> Option<IpAddr> {
 
 fn is_public(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
-    !(is_private(ip) || ip.is_loopback() || ip.is_unspecified())
+    !(is_private(ip) || ip.is_loopback() || ip.is_unspecified() || ip == DUMMY_ADDRESS)
 }
 
 /// Updates the DNS settings when the interfaces have changed.

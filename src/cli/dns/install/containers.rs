@@ -52,6 +52,19 @@ pub fn install(host: &Host, domain: &str, applies: bool) -> Outcome {
     Ok(())
 }
 
+/// Updates a link that an earlier version has created for containers. Returns whether that has changed anything.
+pub fn update_link(host: &Host) -> Result<bool, Failure> {
+    if host.read(link::UNIT_PATH).map_err(Failure::new)?.is_none() {
+        return Ok(false);
+    }
+    let changes = plan::link(host).map_err(Failure::new)?;
+    if !changes.is_empty() {
+        apply(host, &changes)?;
+        activate(host, &changes).map_err(Failure::new)?;
+    }
+    Ok(!changes.is_empty())
+}
+
 /// Creates the link, and lets the agent listen there unless the resolver of the host does. Adds that to `changes`.
 fn open_port(host: &Host, domain: &str, listener: Vec<Change>, changes: &mut Vec<Change>) -> Outcome {
     activate(host, changes).map_err(Failure::new)?;
@@ -123,7 +136,7 @@ fn apply(host: &Host, changes: &[Change]) -> Outcome {
 fn activate(host: &Host, changes: &[Change]) -> Result<(), String> {
     if host.read(link::UNIT_PATH)?.is_some() {
         systemctl(host, &["daemon-reload"])?;
-        systemctl(host, &["start", link::UNIT])?;
+        systemctl(host, &["reload-or-restart", link::UNIT])?;
     } else {
         systemctl(host, &["stop", link::UNIT_PATTERN])?;
         systemctl(host, &["daemon-reload"])?;

@@ -11,7 +11,7 @@ use super::{
 };
 use lictor_agent::{host::resolv_conf::PATH, sockets::port_conflict};
 use lictor_dns::LINK_ADDRESS;
-use lictor_io::net::{name_servers, own_addresses, socket_table};
+use lictor_io::net::{DUMMY_ADDRESS, name_servers, own_addresses, socket_table};
 
 /// The port that `lictor init` reserves for a stub that serves no other host.
 const STUB_PORT: u16 = 8653;
@@ -72,7 +72,8 @@ pub fn is_own_stub(resolver: Resolver) -> bool {
                 output(&["systemd-analyze", "cat-config", "systemd/resolved.conf"]).unwrap_or_default();
             !settings.lines().any(|line| line.trim_start().starts_with("DNSStubListenerExtra"))
         }
-        Resolver::Dnsmasq => listeners.all(|addr| addr.ip().is_loopback() || addr.ip() == LINK_ADDRESS),
+        Resolver::Dnsmasq => listeners
+            .all(|addr| addr.ip().is_loopback() || addr.ip() == LINK_ADDRESS || addr.ip() == DUMMY_ADDRESS),
         Resolver::Unbound | Resolver::Bind | Resolver::ResolvConf(_) => false,
     }
 }

@@ -3,6 +3,7 @@
 
 use super::snippet::{Forwarding, Location, Snippet};
 use lictor_dns::LINK_ADDRESS;
+use lictor_io::net::DUMMY_ADDRESS;
 
 pub const UNIT: &str = "lictor-link.service";
 /// Stopping a pattern also succeeds if the unit is not loaded.
@@ -11,24 +12,32 @@ pub const UNIT_PATH: &str = "/etc/systemd/system/lictor-link.service";
 pub const RESOLVED_PATH: &str = "/etc/systemd/system/lictor-link.service.d/resolved.conf";
 
 /// Returns the files that create the link at each boot.
-pub fn unit() -> Vec<Snippet> {
+///
+/// systemd-resolved and nss-myhostname answer the host's own name with the addresses of all links, and glibc puts a
+/// link-local one first. They leave out deprecated addresses, and list those with the scope `site` after global ones.
+pub fn unit(is_for_resolved: bool) -> Vec<Snippet> {
+    // systemd-resolved ignores a link that has no address which it would list.
+    let listed = format!("ip address replace {DUMMY_ADDRESS}/32 scope site dev lictor");
+    let listed = if is_for_resolved { &listed } else { "" };
+    let commands = at_start_and_reload(&format!(
+        "sh -c 'ip link show lictor >/dev/null 2>&1 || ip link add lictor type veth peer name lictor-peer'
+-ip link set lictor addrgenmode none
+-ip link set lictor-peer addrgenmode none
+{listed}
+ip address replace {LINK_ADDRESS}/32 scope link preferred_lft 0 dev lictor
+ip link set lictor-peer up
+ip link set lictor up"
+    ));
     let unit = format!(
         "[Unit]
 Description=Network link for lookups at lictor
-Before=lictor.service lictor-wait-online.service dnsmasq.service named.service nss-lookup.target network-online.target
+Before=lictor.service dnsmasq.service named.service nss-lookup.target
 
 [Service]
 Type=oneshot
 RemainAfterExit=yes
-# A pair of these has a carrier, and NetworkManager leaves it alone. No packet passes it.
-ExecStart=ip link add lictor type veth peer name lictor-peer
-ExecStart=-ip link set lictor addrgenmode none
-ExecStart=-ip link set lictor-peer addrgenmode none
-# systemd-resolved ignores a link without an address of this scope.
-ExecStart=ip address add {LINK_ADDRESS}/32 scope global dev lictor
-ExecStart=ip link set lictor-peer up
-ExecStart=ip link set lictor up
-ExecStopPost=-ip link delete lictor
+# A veth pair has a carrier, and NetworkManager leaves it alone. No packet passes it.
+{commands}ExecStopPost=-ip link delete lictor
 "
     );
     let unmanaged = "[Match]\nName=lictor lictor-peer\n\n[Link]\nUnmanaged=yes\n";
@@ -43,21 +52,24 @@ ExecStopPost=-ip link delete lictor
 pub fn for_resolved(forwarding: &Forwarding) -> Vec<Snippet> {
     let domains = Vec::from_iter(forwarding.zones().map(|zone| format!("~{zone}"))).join(" ");
     let server = forwarding.server;
-    let text = format!(
-        "[Unit]
-After=systemd-resolved.service dbus.service
+    let commands = at_start_and_reload(&format!(
+        "resolvectl default-route lictor no
+resolvectl domain lictor {domains}
+resolvectl dnssec lictor no
+resolvectl dnsovertls lictor no
+resolvectl llmnr lictor no
+resolvectl mdns lictor no
+resolvectl dns lictor {server}"
+    ));
+    let text = format!("[Unit]\nAfter=systemd-resolved.service dbus.service\n\n[Service]\n{commands}");
+    [unit(true), vec![file(RESOLVED_PATH, text)]].concat()
+}
 
-[Service]
-ExecStart=resolvectl default-route lictor no
-ExecStart=resolvectl domain lictor {domains}
-ExecStart=resolvectl dnssec lictor no
-ExecStart=resolvectl dnsovertls lictor no
-ExecStart=resolvectl llmnr lictor no
-ExecStart=resolvectl mdns lictor no
-ExecStart=resolvectl dns lictor {server}
-"
-    );
-    [unit(), vec![file(RESOLVED_PATH, text)]].concat()
+/// Returns the settings that run these lines. A reload updates the link in place, because lookups fail while it is gone.
+fn at_start_and_reload(commands: &str) -> String {
+    let commands = commands.lines().filter(|command| !command.is_empty());
+    let with_key = |key| commands.clone().map(move |command| format!("{key}={command}\n"));
+    with_key("ExecStart").chain(with_key("ExecReload")).collect()
 }
 
 fn file(path: &'static str, text: String) -> Snippet {

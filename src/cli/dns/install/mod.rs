@@ -150,8 +150,9 @@ pub async fn connect_host(client: Client) -> Result<bool, Failure> {
 async fn connect(flags: &Install, agent: &AgentSettings, host: &Host) -> Result<bool, Failure> {
     let resolver = host.refine(resolver(flags, host)?);
     let forwarding = forwarding(flags, agent, resolver)?;
-    let has_changed = change_resolver(flags, agent, resolver, &forwarding)?;
+    let mut has_changed = change_resolver(flags, agent, resolver, &forwarding)?;
     if flags.apply && host.is_running_system() {
+        has_changed |= containers::update_link(host)?;
         test_programs(flags, host, resolver, &forwarding.domain).await?;
     }
     Ok(has_changed)

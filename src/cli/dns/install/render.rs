@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 pub use super::snippet::{Forwarding, Location, Snippet};
 use super::{link, owner::Owner};
+use lictor_io::net::DUMMY_ADDRESS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resolver {
@@ -206,8 +207,8 @@ fn dhclient_hook(ip: IpAddr) -> Snippet {
 fn profile(ip: IpAddr, owner: Owner) -> Snippet {
     let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
     let (device, method) = match owner {
-        Owner::OldNetworkManager => (EMPTY_BRIDGE, "manual\naddress1=169.254.86.54/32"),
-        _ => ("type=loopback\ninterface-name=lo", "auto"),
+        Owner::OldNetworkManager => (EMPTY_BRIDGE, format!("manual\naddress1={DUMMY_ADDRESS}/32")),
+        _ => ("type=loopback\ninterface-name=lo", "auto".into()),
     };
     let text = format!(
         "[connection]

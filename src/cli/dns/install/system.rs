@@ -73,11 +73,15 @@ impl Host {
         }
     }
 
-    /// Returns whether a unit could create the link `lictor`. It is tried in a namespace that ends at once.
+    /// Returns whether a unit could create the link `lictor`. The probes change nothing.
     pub fn can_create_link(&self) -> bool {
+        // A new namespace shows only that the kernel has veth, because its creator may have more rights there.
+        let empty_change =
+            ["systemd-run", "--collect", "--service-type=oneshot", "ip", "link", "set", "dev", "lo"];
         self.is_running_system()
             && Path::new("/run/systemd/system").is_dir()
             && output(&["unshare", "--net", "ip", "link", "add", "type", "veth"]).is_some()
+            && output(&empty_change).is_some()
     }
 
     /// Makes all changes. If one fails, the previous ones are reverted.
@@ -235,7 +239,9 @@ pub fn reload_commands(resolver: Resolver, is_installed: bool) -> &'static [&'st
         Resolver::SystemdResolved | Resolver::ResolvConf(Owner::Resolved) => {
             &[&["systemctl", "restart", "systemd-resolved"]]
         }
-        Resolver::ResolvedLink if is_installed => &[RELOAD_UNITS, &["systemctl", "restart", link::UNIT]],
+        Resolver::ResolvedLink if is_installed => {
+            &[RELOAD_UNITS, &["systemctl", "reload-or-restart", link::UNIT]]
+        }
         Resolver::ResolvedLink => &[&["systemctl", "stop", link::UNIT_PATTERN], RELOAD_UNITS],
         Resolver::Dnsmasq => &[&["systemctl", "restart", "dnsmasq"]],
         Resolver::Unbound => &[&["unbound-control", "reload"]],

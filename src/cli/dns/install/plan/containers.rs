@@ -16,7 +16,7 @@ const PODMAN_PATH: &str = "/etc/containers/containers.conf.d/lictor.conf";
 /// Returns the changes that create the link.
 pub fn link(files: &dyn Files) -> Result<Vec<Change>, String> {
     let mut plan = Plan { files, changes: Vec::new() };
-    plan.write_all(link::unit())?;
+    plan.write_all(link::unit(files.state(link::RESOLVED_PATH)? != State::Missing))?;
     Ok(plan.effective_changes())
 }
 
@@ -68,7 +68,7 @@ pub fn undo(files: &dyn Files) -> Result<Vec<Change>, String> {
         plan.write_docker(file, settings)?;
     }
     if files.state(link::RESOLVED_PATH)? == State::Missing {
-        plan.remove_all(link::unit())?;
+        plan.remove_all(link::unit(false))?;
     }
     Ok(plan.effective_changes())
 }
