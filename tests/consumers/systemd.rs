@@ -118,7 +118,13 @@ fn systemd_accepts_the_example_units() {
     let folder = Folder::new();
     let mut verify = Command::new("systemd-analyze");
     verify.arg("verify");
-    for unit in ["lictor.service", "lictor.socket", "lictor-shutdown.service", "lictor-wait-online.service"] {
+    for unit in [
+        "lictor.service",
+        "lictor.socket",
+        "lictor-shutdown.service",
+        "lictor-stop-last.service",
+        "lictor-wait-online.service",
+    ] {
         let text = fs::read_to_string(examples().join("systemd").join(unit)).unwrap();
         let own = folder.join(unit);
         fs::write(&own, text.replace("/usr/local/bin/lictor", LICTOR)).unwrap();

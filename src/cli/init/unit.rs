@@ -24,20 +24,28 @@ const HEADING: &str =
 const EXAMPLE: &str = include_str!("lictor.service");
 const UNITS_PATH: &str = "/etc/systemd/system";
 /// The names and the texts of the units beside that of the agent.
-const FURTHER_UNITS: [(&str, &str); 3] = [
+const FURTHER_UNITS: [(&str, &str); 4] = [
     ("lictor-sidecar@.service", include_str!("lictor-sidecar@.service")),
     ("lictor-shutdown.service", include_str!("lictor-shutdown.service")),
+    ("lictor-stop-last.service", include_str!("lictor-stop-last.service")),
     ("lictor-wait-online.service", include_str!("lictor-wait-online.service")),
 ];
 /// The settings that an operator's unit needs, each with its section, and the start of its line in the example.
-const NEEDED: [(&str, &str); 6] = [
+const NEEDED: [(&str, &str); 10] = [
     ("Unit", "StartLimitIntervalSec=0"),
-    ("Unit", "Wants=lictor-"),
+    ("Unit", "Wants=lictor-shutdown"),
+    ("Unit", "Wants=lictor-stop-last"),
+    ("Service", "KillMode="),
+    ("Service", "CPUWeight="),
+    ("Service", "MemoryLow="),
     ("Service", "FileDescriptorStoreMax="),
     ("Service", "NotifyAccess="),
     ("Service", "ReadWritePaths=-/etc/lictor.d/keys/known"),
     ("Service", "ExecStopPost=-/bin/sh -c 'case"),
 ];
+/// The rule for needrestart on a host without the package. Its name differs from that of the package's file, so that dpkg
+/// asks no question if the package is installed later.
+const NEEDRESTART_PATH: &str = "/etc/needrestart/conf.d/lictor-init.conf";
 /// The directory with a link for each unit that starts at a boot.
 const WANTED_PATH: &str = "/etc/systemd/system/multi-user.target.wants";
 /// The program of the example. One that the unit could not run is copied there.
@@ -62,7 +70,7 @@ pub async fn show(properties: &str) -> String {
 /// Returns the files that [`write`] can create.
 pub fn files() -> impl Iterator<Item = PathBuf> {
     let further = FURTHER_UNITS.map(|(name, _)| Path::new(UNITS_PATH).join(name));
-    further.into_iter().chain([PATH, ADDITION_PATH, PROGRAM].map(PathBuf::from))
+    further.into_iter().chain([PATH, ADDITION_PATH, NEEDRESTART_PATH, PROGRAM].map(PathBuf::from))
 }
 
 /// Creates the user `lictor` if it is missing. A unit with `DynamicUser=yes` also runs as this user once it exists, so
@@ -84,6 +92,10 @@ pub async fn write() -> Result<(), String> {
             let text = example.split_once('\n').unwrap_or_default().1;
             write_file(&path, &text.replace(PROGRAM, &program()?))?;
         }
+    }
+    let packaged_rule = Path::new(NEEDRESTART_PATH).with_file_name("lictor.conf");
+    if packaged_rule.parent().is_some_and(Path::is_dir) && !packaged_rule.exists() {
+        write_file(NEEDRESTART_PATH, include_str!("needrestart.conf"))?;
     }
     // This fails if there is no unit.
     let current = systemctl(&["cat", NAME]).await.unwrap_or_default();
@@ -146,7 +158,14 @@ pub async fn stop() -> Result<(), String> {
     for name in names.filter(|name| name.starts_with("lictor-sidecar@")).collect::<Vec<_>>() {
         systemctl(&["disable", &name]).await?;
     }
-    systemctl(&["stop", "lictor-sidecar@*", "lictor-shutdown.*", "lictor-wait-online.*"]).await?;
+    systemctl(&[
+        "stop",
+        "lictor-sidecar@*",
+        "lictor-shutdown.*",
+        "lictor-stop-last.*",
+        "lictor-wait-online.*",
+    ])
+    .await?;
     // The socket would start it again. Most hosts do not have that unit.
     let _is_stopped = systemctl(&["disable", "--now", "lictor.socket"]).await;
     if systemctl(&["cat", NAME]).await.is_err() {
@@ -158,7 +177,8 @@ pub async fn stop() -> Result<(), String> {
 /// Removes the files that [`write`] has created.
 pub async fn remove() -> Result<(), String> {
     let further = FURTHER_UNITS.map(|(name, _)| format!("{UNITS_PATH}/{name}"));
-    for path in further.iter().map(String::as_str).chain([PATH, ADDITION_PATH]).filter(|path| is_own(path)) {
+    let paths = further.iter().map(String::as_str).chain([PATH, ADDITION_PATH, NEEDRESTART_PATH]);
+    for path in paths.filter(|path| is_own(path)) {
         atomic_file::remove(Path::new(path))?;
     }
     // The directory stays if it has other files.
