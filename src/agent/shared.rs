@@ -124,8 +124,9 @@ pub struct Addresses {
 impl LiveSettings {
     pub fn new(reloadable: &Reloadable, dns_addrs: &[SocketAddr]) -> LiveSettings {
         let dns = Arc::new(ArcSwap::from_pointee(with_interfaces(reloadable.dns.clone())));
+        let is_invited = reloadable.tls.auto_encrypt.is_invited;
         let settings = LiveSettings {
-            host_recursors: Arc::new(HostRecursors::new(dns_addrs.to_vec(), dns.clone())),
+            host_recursors: Arc::new(HostRecursors::new(dns_addrs.to_vec(), dns.clone(), is_invited)),
             dns,
             zones: Arc::default(),
             http: Arc::new(ArcSwap::from_pointee(reloadable.http.clone())),

@@ -14,7 +14,12 @@ use arc_swap::ArcSwap;
 use lictor_config::is_this_agent;
 use lictor_dns::{LINK_ADDRESS, Recursion, Recursor, RecursorProtocol, Settings};
 use lictor_io::{
-    clock::next_round, mutex::lock, net::name_servers, plain_text, problems::Code, supervisor::Supervisor,
+    clock::next_round,
+    host,
+    mutex::lock,
+    net::{name_servers, own_addresses},
+    problems::Code,
+    supervisor::Supervisor,
     task::spawn_blocking,
 };
 
@@ -22,6 +27,8 @@ use lictor_io::{
 pub(crate) struct HostRecursors {
     listeners: Vec<SocketAddr>,
     settings: Arc<ArcSwap<Settings>>,
+    /// Whether a resolver on this host is asked for the host names of instances, even if lictor has not configured it.
+    uses_local_resolver: bool,
     state: Mutex<State>,
 }
 
@@ -102,10 +109,14 @@ impl Connection {
 
 impl HostRecursors {
     /// Reads the file, and adds its recursors to the published settings.
-    pub fn new(listeners: Vec<SocketAddr>, settings: Arc<ArcSwap<Settings>>) -> HostRecursors {
+    pub fn new(
+        listeners: Vec<SocketAddr>,
+        settings: Arc<ArcSwap<Settings>>,
+        uses_local_resolver: bool,
+    ) -> HostRecursors {
         let has_configured = !settings.load().recursion.recursors.is_empty();
         let state = Mutex::new(State { has_configured, of_file: Found::default() });
-        let recursors = HostRecursors { listeners, settings, state };
+        let recursors = HostRecursors { listeners, settings, uses_local_resolver, state };
         let _reported_by_watch = recursors.read();
         recursors
     }
@@ -172,7 +183,7 @@ impl HostRecursors {
                     false => vec![Recursor { addr: first, protocol: RecursorProtocol::HostStub }],
                 }
             }
-            None if !text.contains(MARKER) => Vec::new(),
+            None if !text.contains(MARKER) => Vec::from_iter(self.local_resolver(&text)),
             _ => recursors(&text, &self.listeners),
         };
         let connection = connection.filter(|_| fault.is_none());
@@ -187,6 +198,15 @@ impl HostRecursors {
         Ok(fault)
     }
 
+    /// Returns the first name server if it is another program of this host, which an operator's rule may connect to
+    /// the agent. That cannot loop, because the agent keeps refusing queries for outside names.
+    fn local_resolver(&self, text: &str) -> Option<Recursor> {
+        let addr = *name_servers(text).first().filter(|_| self.uses_local_resolver)?;
+        let is_local = addr.ip().is_loopback() || own_addresses().iter().any(|own| own.ip == addr.ip());
+        let is_agent = self.listeners.iter().any(|listener| is_this_agent(listener, &addr));
+        (is_local && !is_agent).then_some(Recursor { addr, protocol: RecursorProtocol::HostStub })
+    }
+
     /// Returns the text of the file, and the connection of the host if it is one to this agent.
     fn read_files(&self) -> io::Result<(String, Option<Connection>)> {
         let is_own = |addr: &SocketAddr| self.listeners.iter().any(|listener| is_this_agent(listener, addr));
@@ -197,7 +217,7 @@ impl HostRecursors {
             }
             connection => connection.filter(|connection| is_own(&connection.agent)),
         };
-        let is_needed = connection.is_some() || self.port_53().is_some();
+        let is_needed = connection.is_some() || self.port_53().is_some() || self.uses_local_resolver;
         Ok((if is_needed { read_text(PATH)? } else { String::new() }, connection))
     }
 
@@ -245,12 +265,8 @@ pub fn has_option(text: &str, name: &str) -> bool {
     options.flat_map(str::split_whitespace).any(|option| option == name)
 }
 
-/// Returns the text of a file. One that does not exist is empty.
 fn read_text(path: &str) -> io::Result<String> {
-    match plain_text::read(Path::new(path), FILE_BYTES_MAX) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-        bytes => Ok(String::from_utf8_lossy(&bytes?).into_owned()),
-    }
+    host::settings_file(path, FILE_BYTES_MAX)
 }
 
 /// Returns the recursors in the text of the file. The addresses of this agent are left out, because they would be a loop.
