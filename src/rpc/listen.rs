@@ -75,12 +75,15 @@ const CONNECTIONS_MAX: usize = 32_768;
 /// Maximum number of connections from other servers. Further ones count as connections of clients. A server needs four
 /// connections, and a few more for a moment when it restarts.
 const SERVER_LIMITS: ClientLimits = ClientLimits { all: 1024, per_client: 32 };
-/// Maximum number of concurrent requests per connection. It is high because agents also forward blocking queries.
-const STREAMS_MAX: u32 = 8192;
+/// Maximum number of concurrent requests per connection. It is above the number of an agent's HTTP connections, so that
+/// the blocking queries that it forwards never hold up its writes.
+const STREAMS_MAX: u32 = 32_768;
 /// A client agent is disconnected if it reads no change of the catalog for this time.
 const REPLICA_STALL_MAX: Duration = Duration::from_secs(30);
-/// How long requests may continue when the server stops.
+/// How long a stopping server waits for an agent to close its connection.
 const STOP_WAIT: Duration = Duration::from_secs(2);
+/// Further time for requests that are still running then, such as a write to a slow disk. They are cancelled after it.
+const FINISH_WAIT: Duration = Duration::from_secs(3);
 
 impl Server {
     /// Binds the address.
