@@ -53,7 +53,7 @@ pub struct Settings {
     pub local_address: IpAddr,
     /// Certificates of the connections. `None` if they never use TLS.
     pub tls: Option<AgentTls>,
-    /// How long a call is retried if there is no leader.
+    /// How long a call is retried if there is no leader, or while a server restarts.
     pub leader_wait: Duration,
     /// Time limit for a call that does not wait for a change.
     pub time_limit: Duration,
@@ -456,14 +456,19 @@ impl Client {
         let (mut tried, mut last) = (Vec::new(), CallError::NoServers);
         // The pings to the servers that this round has left as silent.
         let mut awaited_pongs: Vec<CancellationToken> = Vec::new();
+        // Whether this round has missed a server that is restarting.
+        let mut awaits_restart = false;
+        // When a stopping server has first ended this call. A blocking query may have waited for long before that.
+        let mut interrupted: Option<Instant> = None;
         loop {
             let now = Instant::now();
             let Some((address, connection)) = self.pick(&tried) else {
                 let was_only_slow = awaited_pongs.drain(..).any(|pong| pong.is_cancelled());
-                let may_recover = was_only_slow
+                let may_recover = std::mem::take(&mut awaits_restart)
+                    || was_only_slow
                     || matches!(last, CallError::NoLeader | CallError::NotSent | CallError::Broken(_));
                 let gives_up = self.target.is_some() || tried.is_empty() || !may_recover;
-                if gives_up || now - started >= leader_wait {
+                if gives_up || now - interrupted.unwrap_or(started) >= leader_wait {
                     return Err(last);
                 }
                 tried.clear();
@@ -477,10 +482,13 @@ impl Client {
             let left = time_limit.saturating_sub(now - started);
             let (dial_wait, check_wait) = self.waits(left, tried.len(), now);
             let error = match connection.connected(self.connector(), dial_wait, &self.shared.tasks).await {
-                Err(error) => error.into(),
-                Ok(sender) => {
+                Err(error) => {
+                    awaits_restart |= connection.is_expected_back();
+                    error.into()
+                }
+                Ok(mut sender) => {
                     let response = attempt(sender.clone().with_identity(self.identity()));
-                    match self.response(kind, check_wait, left, &connection, sender, response).await {
+                    match self.response(kind, check_wait, left, &connection, &sender, response).await {
                         Ok(result) => return Ok(result),
                         // The body of an upload can be sent only once.
                         Err(error @ CallError::Denied(_)) if kind == Kind::Upload => return Err(error),
@@ -488,6 +496,9 @@ impl Client {
                             error
                         }
                         Err(error @ CallError::Broken(_)) if kind == Kind::Read => {
+                            if sender.is_stop_announced() {
+                                interrupted.get_or_insert_with(Instant::now);
+                            }
                             awaited_pongs.extend(connection.awaited_pong());
                             error
                         }
@@ -531,7 +542,7 @@ impl Client {
         check_wait: Duration,
         left: Duration,
         connection: &ServerConnection,
-        sender: Sender,
+        sender: &Sender,
         response: Pending<Result<T, Status>>,
     ) -> Result<T, CallError> {
         if self.target.is_some() || kind == Kind::Upload || self.servers() < 2 {
@@ -554,7 +565,7 @@ impl Client {
         check_wait: Duration,
         left: Duration,
         connection: &ServerConnection,
-        sender: Sender,
+        sender: &Sender,
     ) {
         let mut pause = check_wait;
         loop {

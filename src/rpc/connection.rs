@@ -28,6 +28,8 @@ pub struct ServerConnection {
     round_trip: Arc<std::sync::Mutex<RoundTrip>>,
     /// Number of failed checks. Reads that wait for the server are then sent to another one.
     failed_checks: watch::Sender<u64>,
+    /// When a call has found that the server has announced its stop. `None` once it accepts a connection again.
+    stop_noticed: std::sync::Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -44,6 +46,8 @@ pub struct DialError(String);
 
 /// Time limit for opening a connection.
 const DIAL_WAIT: Duration = Duration::from_secs(5);
+/// Time for which a server is expected back after it has announced its stop. After it, calls fail without waiting.
+const RETURN_WAIT: Duration = Duration::from_secs(15);
 /// Time between two pings.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// The connection is closed if a ping gets no response in this time.
@@ -66,6 +70,7 @@ impl ServerConnection {
             last_pong: Default::default(),
             round_trip: Arc::default(),
             failed_checks: watch::Sender::new(0),
+            stop_noticed: Default::default(),
         }
     }
 
@@ -108,6 +113,11 @@ impl ServerConnection {
         self.failed_checks.subscribe()
     }
 
+    /// Returns whether the server has recently announced its stop, so that it is probably restarting.
+    pub fn is_expected_back(&self) -> bool {
+        lock(&self.stop_noticed).is_some_and(|noticed| noticed.elapsed() < RETURN_WAIT)
+    }
+
     /// Returns the connection and opens it if necessary, within `wait`. Callers that wait for a failed dial get the
     /// same error, so that they do not dial one after another.
     pub async fn connected(
@@ -125,6 +135,9 @@ impl ServerConnection {
         {
             return Ok(sender.clone());
         }
+        if state.sender.take().is_some_and(|mut closed| closed.is_stop_announced()) {
+            *lock(&self.stop_noticed) = Some(started);
+        }
         if let Some((_, error)) = state.failed.as_ref().filter(|(at, _)| *at >= started) {
             return Err(error.clone());
         }
@@ -134,11 +147,12 @@ impl ServerConnection {
         };
         match dialed {
             Ok(sender) => {
+                *lock(&self.stop_noticed) = None;
                 state.sender = Some(sender.clone());
                 Ok(sender)
             }
             Err(error) => {
-                (state.sender, state.failed) = (None, Some((Instant::now(), error.clone())));
+                state.failed = Some((Instant::now(), error.clone()));
                 Err(error)
             }
         }

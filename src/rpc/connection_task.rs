@@ -75,6 +75,10 @@ impl Calls {
         .await;
     }
 
+    pub fn are_running(&self) -> bool {
+        !self.running.is_empty()
+    }
+
     fn poll_calls(&mut self, cx: &mut Context<'_>) {
         self.running.extend(lock(&self.added).drain(..));
         // With tokio's budget for one task, thousands of woken calls would each be polled many times without progress.

@@ -112,7 +112,7 @@ impl Server {
         &self.counters
     }
 
-    /// Accepts connections until `shutdown` is cancelled. Requests then have two seconds to finish.
+    /// Accepts connections until `shutdown` is cancelled. Requests then have five seconds to finish.
     ///
     /// # Errors
     /// Fails if the thread of the listener cannot be started, or the socket cannot be registered with it.
@@ -323,7 +323,9 @@ impl Connection {
         };
         if !finished {
             connection.as_mut().graceful_shutdown();
-            let _ = timeout(STOP_WAIT, calls.serve(connection)).await;
+            if timeout(STOP_WAIT, calls.serve(connection.as_mut())).await.is_err() && calls.are_running() {
+                let _ = timeout(FINISH_WAIT, calls.serve(connection)).await;
+            }
         }
     }
 }

@@ -56,6 +56,18 @@ impl Sender {
     pub fn is_closed(&mut self) -> bool {
         matches!(self.http.poll_ready(&mut Context::from_waker(Waker::noop())), Poll::Ready(Err(_)))
     }
+
+    /// Returns whether the server has closed the connection in order, as it does before a restart.
+    pub fn is_stop_announced(&mut self) -> bool {
+        let state = self.http.poll_ready(&mut Context::from_waker(Waker::noop()));
+        matches!(state, Poll::Ready(Err(error)) if is_announced_stop(&error))
+    }
+}
+
+/// Returns whether an error is a server's GOAWAY without a fault. Only the requests that the server will not process
+/// get that error (RFC 9113 §6.8).
+fn is_announced_stop(error: &h2::Error) -> bool {
+    error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR)
 }
 
 impl tower_service::Service<Request<Body>> for Sender {
@@ -82,6 +94,9 @@ impl tower_service::Service<Request<Body>> for Sender {
                 sent = &mut upload => (sent.map(|()| response)?.await, None),
                 response = &mut response => (response, Some(upload)),
             };
+            if response.as_ref().is_err_and(is_announced_stop) {
+                return Err(NotSent.into());
+            }
             Ok(response?.map(|stream| Received { stream, upload }))
         })
     }

@@ -263,3 +263,74 @@ async fn checks_share_a_ping_that_outlives_them() {
     connection.ping(std::future::ready(()), &tasks).cancelled().await;
     assert_eq!(connection.round_trip().time_limit(), Duration::from_millis(1600));
 }
+
+/// The server takes longer to stop than `leader_wait`, and never answers the first attempt.
+#[tokio::test]
+async fn long_read_is_repeated_after_a_restart_of_the_only_server() {
+    let memory = Memory::new();
+    let running = Running::start(&memory, Limits::default());
+    let address = running.address;
+    let client = Client::new(
+        Settings { leader_wait: Duration::from_secs(4), ..Settings::default() },
+        CancellationToken::new(),
+    );
+    client.update(&[Address { name: "oak".into(), address }], 1);
+    let has_stopped = AtomicBool::new(false);
+    let request = || http_request("GET", if has_stopped.load(SeqCst) { "/rest" } else { "/waits" });
+    let restart = async {
+        wait_until("the server has the request", || !memory.take_log().is_empty()).await;
+        has_stopped.store(true, SeqCst);
+        running.stop().await;
+        Running::start_server(Server::bind(address).unwrap(), &memory, Limits::default())
+    };
+    let call = client.http_with(&request, Body::Whole(Bytes::new()), true, DEADLINE);
+    let (response, running) = tokio::join!(call, restart);
+    assert_eq!(response.unwrap().0.status, 202);
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn write_counts_as_unsent_only_if_the_stopping_server_has_not_accepted_it() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    const GOAWAY_HEAD: [u8; 9] = [0, 0, 8, 7, 0, 0, 0, 0, 0];
+    for (last_stream, may_be_executed) in [(0, false), (1, true)] {
+        let listener = TcpListener::bind((HERE, 0)).await.unwrap();
+        let client = client(&[]).at(listener.local_addr().unwrap());
+        let stop = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut received = Vec::new();
+            while !received.windows(3).any(|bytes| bytes == b"web") {
+                assert_ne!(stream.read_buf(&mut received).await.unwrap(), 0);
+            }
+            stream
+                .write_all(&[&EMPTY_SETTINGS[..], &GOAWAY_HEAD, &[0, 0, 0, last_stream, 0, 0, 0, 0]].concat())
+                .await
+                .unwrap();
+            stream.shutdown().await.unwrap();
+            stream
+        };
+        let write = async { client.propose(&register("web", ""), &Secret::default()).await.unwrap_err() };
+        let (error, _stream) = timeout(DEADLINE, async { tokio::join!(write, stop) }).await.unwrap();
+        assert_eq!(error.may_be_executed(), may_be_executed, "{error}");
+    }
+}
+
+#[tokio::test]
+async fn write_passes_the_blocking_queries_of_all_http_connections() {
+    const QUERIES: usize = 16_384;
+    let memory = Memory::new();
+    let running = Running::start(&memory, Limits::default());
+    let client = client(&[running.address]);
+    let mut queries = tokio::task::JoinSet::new();
+    for client in vec![client.clone(); QUERIES] {
+        queries.spawn(async move {
+            client
+                .http(http_request("GET", "/waits"), Body::Whole(Bytes::new()), true, 4 * DEADLINE)
+                .await
+                .is_ok()
+        });
+    }
+    wait_until("all queries wait", || memory.log.lock().unwrap().len() == QUERIES).await;
+    client.propose(&register("web", ""), &Secret::default()).await.unwrap().unwrap();
+}

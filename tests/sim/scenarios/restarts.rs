@@ -3,9 +3,9 @@
 use serde_json::json;
 
 use crate::{
-    simulator::{links::links, now},
+    simulator::{disk::Syncs, links::links, now},
     site::{Program, Site, addresses, servers, sleep, watch_closely, watch_name},
-    support::{DEADLINE, Process, machine, wait_for},
+    support::{DEADLINE, Process, machine, system::thread, try_request, wait_for},
 };
 
 scenarios![
@@ -21,6 +21,9 @@ scenarios![
     host_without_a_server_is_a_problem_and_one_in_maintenance_a_note,
     ephemeral_host_and_explicit_setting_leave_as_before,
     maint_waits_until_dns_shows_the_change,
+    requests_of_both_datacenters_wait_for_the_restart_of_the_only_server,
+    stopping_server_finishes_a_write_to_its_slow_disk,
+    requests_wait_only_after_an_announcement_and_within_the_hold_timeout,
 ];
 
 const DB: &str = "db.service.consul";
@@ -334,4 +337,76 @@ fn maint_waits_until_dns_shows_the_change() {
     drop(oak);
     let failed = maint("-enable");
     assert!(!failed.is_success() && failed.stderr.contains("DNS does not show it"), "{failed:?}");
+}
+
+/// Returns a function that sends one request about dc1 through an agent. `path` ends with `?` or `&`.
+fn requester(
+    through: &Site,
+    oak: &Site,
+    method: &'static str,
+    path: &str,
+) -> impl Fn() -> (u16, String) + use<> {
+    let address = (through.address, 8500).into();
+    let path = format!("/v1/{path}dc=dc1&token={}", oak.token("admin"));
+    move || try_request(address, method, &path, "").unwrap()
+}
+
+fn requests_of_both_datacenters_wait_for_the_restart_of_the_only_server() {
+    let [mut oak, ash, _fir] = server_and_clients();
+    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    oak.administer("/v1/kv/a", &json!(1));
+    let end = now() + 40_000;
+    let mut clients = Vec::new();
+    for (method, path) in [
+        ("PUT", "session/create?"),
+        ("GET", "kv/a?"),
+        ("GET", "kv/a?index=999999&wait=20s&"),
+        ("GET", "health/service/web?index=999999&wait=20s&"),
+    ] {
+        for site in [&ash, &far] {
+            // A session needs a node of its datacenter.
+            let path = if site.name == "far" && method == "PUT" { "kv/b?" } else { path };
+            let send = requester(site, &oak, method, path);
+            let name = site.name;
+            clients.push(thread::spawn(move || {
+                let responses = std::iter::repeat_with(send)
+                    .inspect(|(status, body)| assert_eq!(*status, 200, "{path} at {name}: {body}"));
+                1 + responses.take_while(|_| now() < end).count()
+            }));
+        }
+    }
+    for secs in [0, 4] {
+        sleep(10);
+        oak.stop();
+        sleep(secs);
+        oak.restart();
+    }
+    let counts = Vec::from_iter(clients.into_iter().map(|client| client.join().unwrap()));
+    let (_, sessions) = requester(&ash, &oak, "GET", "session/list?")();
+    assert_eq!(sessions.matches("CreateIndex").count(), counts[0], "each write has happened once");
+}
+
+fn stopping_server_finishes_a_write_to_its_slow_disk() {
+    let [mut oak, ash, _fir] = server_and_clients();
+    machine(&oak.address.to_string()).disk.set_syncs(Syncs::Take(3500));
+    let write = thread::spawn(requester(&ash, &oak, "PUT", "kv/a?"));
+    oak.stop();
+    assert_eq!(write.join().unwrap(), (200, "true".into()));
+}
+
+fn requests_wait_only_after_an_announcement_and_within_the_hold_timeout() {
+    let [mut oak, ash, _fir] = server_and_clients();
+    let write = requester(&ash, &oak, "PUT", "kv/a?");
+    for (is_announced, expected_millis) in [(true, 7000..7700), (false, 0..500)] {
+        wait_for("a write", || (write().0 == 200).then_some(()), || write().1);
+        if is_announced {
+            oak.stop();
+        }
+        oak.agent = None;
+        sleep(1);
+        let start = now();
+        assert_eq!(write().0, 500);
+        assert!(expected_millis.contains(&(now() - start)), "{} ms", now() - start);
+        oak.restart();
+    }
 }
