@@ -388,7 +388,7 @@ fn normalized_domain(text: String) -> String {
 }
 
 fn read_http(top: &mut Fields, dev: bool) -> http::Settings {
-    let mut http = http::Settings { pretty: dev, ..Default::default() };
+    let mut http = http::Settings { pretty: dev, exempts_loopback: true, ..Default::default() };
     for (key, setting) in [
         ("default_query_time", &mut http.query_wait),
         ("max_query_time", &mut http.query_wait_max),
@@ -425,6 +425,7 @@ fn read_limits(top: &mut Fields, agent: &mut agent::Settings) {
     let http = &mut agent.reloadable.http;
     if let Some(max) = block.count("http_max_conns_per_client", u32::MAX) {
         http.connections_per_address_max = if max == 0 { usize::MAX } else { max }; // 0 is no limit
+        http.exempts_loopback = false;
     }
     let limits = &mut http.limits;
     let handshake_wait = block.duration("https_handshake_timeout").filter(|timeout| !timeout.is_zero());

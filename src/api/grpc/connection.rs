@@ -124,7 +124,8 @@ impl Connection {
         from: Option<IpAddr>,
     ) -> Result<Permit, Status> {
         let settings = self.settings();
-        let (all, per_client) = (settings.limits.connections_max, settings.connections_per_address_max);
+        let all = settings.limits.connections_max;
+        let per_client = settings.connections_max_of(address);
         limiter.acquire(address, ClientLimits { all, per_client }).map_err(|reached| {
             if let Some(router) = &self.router {
                 router.counters.refused(reached.into());

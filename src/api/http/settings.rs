@@ -1,11 +1,12 @@
 //! Settings of the HTTP API.
 
-use std::{path::PathBuf, time::Duration};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use hyper::header::{HeaderName, HeaderValue};
 
 use super::page::PageFiles;
 use lictor_catalog::Network;
+use lictor_io::net::descriptors_max;
 
 /// All settings except the addresses. A reload can change them. Settings of connections apply to new connections, and
 /// `Limits::bodies_max` applies after a restart.
@@ -15,6 +16,8 @@ pub struct Settings {
     pub response_headers: Vec<(HeaderName, HeaderValue)>,
     /// Maximum number of open connections per client address.
     pub connections_per_address_max: usize,
+    /// Whether loopback addresses are exempt from that limit, because all programs of the host share them.
+    pub exempts_loopback: bool,
     /// Whether the JSON of all responses is indented, as with `?pretty`.
     pub pretty: bool,
     /// Whether network coordinates are returned and accepted.
@@ -79,7 +82,8 @@ pub struct UnixSocket {
 /// Limits on the resources that clients use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Maximum number of open connections, for all listeners together.
+    /// Maximum number of open connections, for all listeners together. A sixteenth more are accepted for one request
+    /// that does not wait.
     pub connections_max: usize,
     /// Maximum size of the request line and headers. Each open connection may need a buffer of this size.
     pub header_bytes_max: usize,
@@ -110,6 +114,7 @@ impl Default for Settings {
         Settings {
             response_headers: Vec::new(),
             connections_per_address_max: 200,
+            exempts_loopback: false,
             pretty: false,
             coordinates: true,
             query_wait: Duration::from_secs(300),
@@ -126,6 +131,21 @@ impl Default for Settings {
             page_path: None,
             is_page_read_only: false,
         }
+    }
+}
+
+impl Settings {
+    /// Returns the maximum number of connections from an address. An exempt one still leaves half of the file
+    /// descriptors to DNS, checks and other agents.
+    pub(crate) fn connections_max_of(&self, client: Option<IpAddr>) -> usize {
+        match self.is_exempt(client) {
+            true => self.connections_per_address_max.max(descriptors_max() / 2),
+            false => self.connections_per_address_max,
+        }
+    }
+
+    pub(crate) fn is_exempt(&self, client: Option<IpAddr>) -> bool {
+        self.exempts_loopback && client.is_some_and(|ip| ip.to_canonical().is_loopback())
     }
 }
 

@@ -180,6 +180,34 @@ async fn total_number_of_connections_is_limited() {
 }
 
 #[tokio::test]
+async fn reserve_serves_one_request_that_does_not_wait() {
+    let limits = Limits { connections_max: 64, ..Limits::default() };
+    let settings =
+        Settings { limits, connections_per_address_max: 2, exempts_loopback: true, ..Settings::default() };
+    let api = Running::start(settings).await;
+    let send = async |stream: &mut _, query: &str| {
+        let request = format!("GET /v1/catalog/nodes?{query} HTTP/1.1\r\nHost: a\r\n\r\n");
+        AsyncWriteExt::write_all(stream, request.as_bytes()).await.unwrap();
+        Answer::read(stream).await
+    };
+    let blocking = "index=999&wait=1ms";
+    let mut held = Vec::new();
+    for at in 0..64 {
+        held.push(connect(api.addr).await);
+        assert_eq!(send(&mut held[at], blocking).await.status, 200);
+    }
+    // These are more than the reserve has, and their clients keep them open.
+    for (query, status) in [(blocking, 503), ("", 200)].repeat(5) {
+        let mut stream = connect(api.addr).await;
+        let answer = send(&mut stream, query).await;
+        assert_eq!((answer.status, answer.header("connection")), (status, Some("close")), "{query}");
+        held.push(stream);
+    }
+    assert_eq!(send(&mut held[0], blocking).await.status, 200, "a client keeps its regular connection");
+    api.stop().await;
+}
+
+#[tokio::test]
 async fn requests_fail_if_too_many_bodies_are_being_handled() {
     let limits = Limits {
         bodies_max: 1,

@@ -33,6 +33,11 @@ impl Query {
         self.all(name).next().is_some()
     }
 
+    /// Returns whether the client allows the response to wait for a change.
+    pub fn is_blocking(&self) -> bool {
+        self.has("hash") || self.get("index").is_some_and(|index| index != "0")
+    }
+
     /// Returns the value of a parameter. An empty value counts as missing.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.all(name).next().filter(|value| !value.is_empty())

@@ -249,7 +249,7 @@ impl Router {
             return done(Reply::new(StatusCode::INTERNAL_SERVER_ERROR, Body::Empty));
         };
         let pretty = settings.pretty || query.has("pretty");
-        let is_blocking = query.has("hash") || query.get("index").is_some_and(|index| index != "0");
+        let is_blocking = query.is_blocking();
         let span = tracing::debug_span!("request", method = %request.method(), route = route.path);
         let work = span.in_scope(|| self.call(route, rest, query, request, origin, audit));
         // Without debug logs, a waiting request has no span in its memory.

@@ -23,25 +23,29 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::TokioIo;
-use tokio::{task::JoinSet, time::timeout};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
 use super::{
     RequestBody, ResponseBody,
+    capacity::{Capacity, Grant},
     head_timer::HeadTimer,
     requests::Requests,
     unread_body::{SharedBody, discard_body, discard_input},
 };
 use crate::http::{
-    counters::{Counters, Refused},
     dns_query,
+    request::Query,
     routing::{Origin, Router},
     settings::Limits,
 };
 use lictor_io::{
     mutex::lock,
-    net::{AnyStream, ClientLimiter, ClientLimits, LimitReached, http2},
+    net::{AnyStream, LimitReached, http2},
     task::SpawnBoxed,
 };
 
@@ -49,13 +53,13 @@ use lictor_io::{
 pub struct Connection {
     pub router: Arc<Router>,
     pub offer: Offer,
-    pub counters: Arc<Counters>,
     /// Address of the client. A Unix socket has none.
     pub from: Option<IpAddr>,
     pub limits: Limits,
     /// Limits the connections, and the requests of HTTP/2 connections.
-    pub limiter: Arc<ClientLimiter>,
-    pub client_limits: ClientLimits,
+    pub capacity: Arc<Capacity>,
+    /// The limit that was reached, if this connection comes from the reserve.
+    pub beyond: Option<LimitReached>,
     pub shutdown: CancellationToken,
 }
 
@@ -81,7 +85,7 @@ const FIRST_REQUEST_WAIT: Duration = Duration::from_millis(250);
 impl Connection {
     /// Serves HTTP/1.1 until the client closes the connection or this server stops.
     pub async fn serve_http1(self, stream: AnyStream) {
-        let (router, offer, from) = (self.router, self.offer, self.from);
+        let this = &self;
         // Whether the last request was answered before the end of its body.
         let has_unread_body = &AtomicBool::new(false);
         let has_request = &AtomicBool::new(false);
@@ -89,7 +93,7 @@ impl Connection {
             has_request.store(true, Relaxed);
             let waits_to_send = request.headers().contains_key(EXPECT);
             let (request, body) = SharedBody::share(request);
-            let response = respond_to(request, &router, offer, from);
+            let response = this.respond(request, this.beyond);
             async move {
                 let mut response = response.await;
                 let mut is_unread = false;
@@ -112,6 +116,7 @@ impl Connection {
             .timer(HeadTimer::default())
             .header_read_timeout(self.limits.request_wait)
             .max_buf_size(self.limits.header_bytes_max.max(HEADER_BYTES_MIN))
+            .keep_alive(self.beyond.is_none())
             .title_case_headers(true)
             .serve_connection(TokioIo::new(stream), respond);
         // Other errors than an invalid request are ignored, because a client may close its connection at any time.
@@ -141,6 +146,7 @@ impl Connection {
     pub async fn serve_http2(self, stream: AnyStream) {
         let (tasks, requests) = (Tasks::default(), Arc::<Requests>::default());
         let (shutdown, limits) = (self.shutdown.clone(), self.limits.clone());
+        let is_from_reserve = self.beyond.is_some();
         let spawned = tasks.clone();
         let mut http = http2::builder(move |task| spawned.spawn(task));
         http.max_concurrent_streams(STREAMS_MAX)
@@ -155,6 +161,7 @@ impl Connection {
             biased;
             _ = connection.as_mut() => true,
             () = shutdown.cancelled() => false,
+            () = sleep(limits.request_wait), if is_from_reserve => false,
             () = requests.wait_until_unused(limits.request_wait, limits.send_wait) => false,
         };
         if !finished {
@@ -171,18 +178,12 @@ impl Connection {
         requests: Arc<Requests>,
     ) -> Result<Response<Body>, Infallible> {
         let (is_first, tracked) = requests.start();
-        let permit =
-            if is_first { Ok(None) } else { self.limiter.acquire(self.from, self.client_limits).map(Some) };
+        let grant = (!is_first).then(|| self.capacity.acquire(self.from, &self.router.api().settings.load()));
         let (request, body) = SharedBody::share(with_host(request));
-        let (response, permit) = match permit {
-            Ok(permit) => (respond_to(request, &self.router, self.offer, self.from).await, permit),
-            Err(reached) => {
-                self.counters.refused(Refused::from(reached));
-                let (status, text) = rejection(reached);
-                let mut response = Response::new(ResponseBody::One(text.into()));
-                *response.status_mut() = status;
-                (response, None)
-            }
+        let (response, permit) = match grant {
+            None => (self.respond(request, self.beyond).await, None),
+            Some(Ok(Grant { permit, beyond })) => (self.respond(request, beyond).await, Some(permit)),
+            Some(Err(reached)) => (rejection_response(reached), None),
         };
         // The stream is reset after the response, so the client must have sent everything by then.
         if let Some(body) = body.take_unread() {
@@ -190,25 +191,42 @@ impl Connection {
         }
         Ok(response.map(|body| Body::new(tracked.body(body, permit))))
     }
+
+    /// Passes a request to the DNS server or to the router. Beyond a limit, it rejects blocking queries.
+    fn respond(
+        &self,
+        request: Request<SharedBody>,
+        beyond: Option<LimitReached>,
+    ) -> impl Future<Output = Response<ResponseBody>> + Send + use<> {
+        let is_blocking =
+            || request.uri().query().and_then(Query::parse).is_some_and(|query| query.is_blocking());
+        if let Some(reached) = beyond.filter(|_| is_blocking()) {
+            self.capacity.count_refusal(reached);
+            return Either::Left(std::future::ready(rejection_response(reached)).boxed());
+        }
+        let router = &self.router;
+        match (self.offer, self.from) {
+            (Offer::ApiAndDns, Some(client)) if request.uri().path() == dns_query::PATH => {
+                let api = router.api();
+                Either::Left(
+                    dns_query::answer(request, client, api.dns.clone(), api.settings.load_full()).boxed(),
+                )
+            }
+            (Offer::ApiWithToken, from) => Either::Left(
+                router.clone().answer_with_token(request.map(RequestBody::Connected), from).boxed(),
+            ),
+            (_, from) => {
+                Either::Right(router.answer(request.map(RequestBody::Connected), Origin::Client(from)))
+            }
+        }
+    }
 }
 
-/// Passes a request to the DNS server or to the router.
-fn respond_to(
-    request: Request<SharedBody>,
-    router: &Arc<Router>,
-    offer: Offer,
-    from: Option<IpAddr>,
-) -> impl Future<Output = Response<ResponseBody>> + Send + use<> {
-    match (offer, from) {
-        (Offer::ApiAndDns, Some(client)) if request.uri().path() == dns_query::PATH => {
-            let (dns, settings) = (router.api().dns.clone(), router.api().settings.load_full());
-            Either::Left(dns_query::answer(request, client, dns, settings).boxed())
-        }
-        (Offer::ApiWithToken, _) => {
-            Either::Left(router.clone().answer_with_token(request.map(RequestBody::Connected), from).boxed())
-        }
-        _ => Either::Right(router.answer(request.map(RequestBody::Connected), Origin::Client(from))),
-    }
+fn rejection_response(reached: LimitReached) -> Response<ResponseBody> {
+    let (status, text) = rejection(reached);
+    let mut response = Response::new(ResponseBody::One(text.into()));
+    *response.status_mut() = status;
+    response
 }
 
 /// Returns the response to a client that exceeds a limit.

@@ -1,5 +1,6 @@
 //! Connections of the HTTP API, the bodies that they carry, and their limits.
 
+mod capacity;
 pub(crate) mod connection;
 pub(crate) mod gzip;
 pub(crate) mod head_timer;

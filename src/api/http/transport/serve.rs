@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Stream,
+    capacity::{Capacity, Grant},
     connection::{Connection, Offer, rejection},
     stream::{Bound, Listener, TimedStream},
     unread_body::discard_input,
@@ -32,9 +33,10 @@ use crate::http::{
 };
 use lictor_io::{
     net::{
-        self, ClientLimiter, ClientLimits, LimitReached, ReadWrite,
+        self, LimitReached, ReadWrite,
         tls::{self, HandshakeLog, Tls},
     },
+    problems::Code,
     task::SpawnBoxed,
 };
 
@@ -167,7 +169,10 @@ impl Server {
     pub fn run(self, api: Arc<Api>) -> BoxFuture<'static, io::Result<()>> {
         Box::pin(async move {
             let (settings, shutdown) = (api.settings.clone(), api.stop.clone());
-            let limiter = Arc::<ClientLimiter>::default();
+            let problem = api.cluster.supervisor().job(Code::HttpLimitReached);
+            let new_capacity =
+                |divisor| Arc::new(Capacity::new(divisor, self.counters.clone(), problem.clone()));
+            let shared = new_capacity(1);
             let router = Arc::new(Router::new(api, self.counters.clone(), self.rate_limiter.clone()));
             let mut tasks = JoinSet::new();
             let handshake_log = Arc::<HandshakeLog>::default();
@@ -180,9 +185,8 @@ impl Server {
                     router: router.clone(),
                     offer,
                     // Strangers must not take the connections of this host's programs.
-                    limiter: if offer == Offer::ApiWithToken { Arc::default() } else { limiter.clone() },
+                    capacity: if offer == Offer::ApiWithToken { new_capacity(4) } else { shared.clone() },
                     settings: settings.clone(),
-                    counters: self.counters.clone(),
                     tls,
                     handshake_log: handshake_log.clone(),
                     shutdown: shutdown.clone(),
@@ -226,9 +230,8 @@ pub fn bind_all(
 struct ListenerTask {
     router: Arc<Router>,
     offer: Offer,
-    limiter: Arc<ClientLimiter>,
+    capacity: Arc<Capacity>,
     settings: Arc<ArcSwap<Settings>>,
-    counters: Arc<Counters>,
     /// Certificates, if this listener uses TLS.
     tls: Option<Arc<Tls>>,
     handshake_log: Arc<HandshakeLog>,
@@ -244,23 +247,20 @@ impl ListenerTask {
                 self.handshake_log.add("HTTPS", from, &error.to_string());
             });
             let tls = tls.ok()?;
-            let client_limits = ClientLimits {
-                all: match self.offer {
-                    Offer::ApiWithToken => settings.limits.connections_max.div_ceil(4),
-                    Offer::Api | Offer::ApiAndDns => settings.limits.connections_max,
-                },
-                per_client: settings.connections_per_address_max,
-            };
-            match self.limiter.acquire(from, client_limits) {
-                Ok(permit) => {
+            match self.capacity.acquire(from, &settings) {
+                Ok(Grant { permit, beyond }) => {
+                    let mut limits = settings.limits.clone();
+                    if beyond.is_some() {
+                        // An idle client must not keep a connection of the reserve.
+                        limits.request_wait = limits.request_wait.min(limits.handshake_wait);
+                    }
                     let connection = Connection {
                         router: self.router.clone(),
                         offer: self.offer,
-                        counters: self.counters.clone(),
                         from,
-                        limits: settings.limits.clone(),
-                        limiter: self.limiter.clone(),
-                        client_limits,
+                        limits,
+                        capacity: self.capacity.clone(),
+                        beyond,
                         shutdown: self.shutdown.clone(),
                     };
                     let stream = TimedStream::new(stream, settings.limits.send_wait);
@@ -278,7 +278,6 @@ impl ListenerTask {
                     })
                 }
                 Err(reached) => {
-                    self.counters.refused(reached.into());
                     let permit = rejections.clone().try_acquire_owned().ok()?;
                     Some(Box::pin(async move {
                         let _permit = permit;
