@@ -131,6 +131,8 @@ struct LocalCheck {
     critical_since: Option<Instant>,
     /// Whether a result has arrived since the check was registered.
     has_result: bool,
+    /// Whether a result has arrived since its definition has changed. The first one is written without a delay.
+    has_current_result: bool,
     /// Whether its result is from before a restart, so that only the catalog has the output.
     lacks_output: bool,
 }
@@ -304,12 +306,14 @@ impl Local {
         // Until now, the catalog may have kept the status of a container's probe from before a restart.
         let is_first = !std::mem::replace(&mut own.has_result, true) && own.source == Source::Container;
         let status_changed = std::mem::take(&mut own.lacks_output) || own.record.status != status || is_first;
-        if !status_changed && &*own.record.output == output {
+        let is_new_definition = !std::mem::replace(&mut own.has_current_result, true);
+        let ends_delay = is_new_definition && own.output_due.is_some();
+        if !status_changed && !ends_delay && &*own.record.output == output {
             return Ok(false);
         }
         let is_first_output = own.record.output.is_empty() && own.output_due.is_none();
         own.record = Arc::new(Check { status, output: output.into(), ..Check::clone(&own.record) });
-        if status_changed || is_first_output || delay.is_zero() {
+        if status_changed || is_new_definition || is_first_output || delay.is_zero() {
             if let Some(due) = own.output_due.take() {
                 self.outputs_due.remove(&(due, (&*id).into()));
             }
@@ -509,6 +513,7 @@ impl Local {
             output_due,
             critical_since,
             has_result,
+            has_current_result: !redefined && self.checks.get(&id).is_some_and(|own| own.has_current_result),
             lacks_output: false,
         };
         self.unsaved.insert_check(&id, &own.record);

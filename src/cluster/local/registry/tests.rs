@@ -192,3 +192,18 @@ fn change_is_rejected_if_it_affects_other_owners_than_those_that_were_checked() 
     assert_eq!(local.apply(permitted), Err(Unknown::OtherOwners));
     assert_eq!(ids(&local), "web c");
 }
+
+#[test]
+fn first_output_of_each_definition_is_written_without_a_delay() {
+    let mut local = Local::default();
+    // The TTL in the definition, the next output, and whether that has to wait.
+    for (ttl_secs, output, waits) in
+        [(1, "a", false), (1, "b", true), (2, "c", false), (2, "d", true), (3, "d", false), (3, "e", true)]
+    {
+        local
+            .register_check(CheckSpec { ttl: secs(ttl_secs), ..ttl("c") }.build().unwrap(), Source::Api)
+            .unwrap();
+        local.update_check("c", Status::Critical, output, start(), Duration::from_secs(300)).unwrap();
+        assert_eq!(local.next_due().is_some(), waits, "{ttl_secs} s, {output}");
+    }
+}
