@@ -538,6 +538,9 @@ table! {
         LoopbackPublished = "loopback_published",
             "DNS returns a loopback address for a service, so clients on other hosts connect to themselves",
             "remove the address from the service, unless every host runs it";
+        PublishedPortClosed = "published_port_closed",
+            "nothing listens at the port that DNS returns for a service, and its passing check tests another port",
+            "correct the port of the service, or add a check of that port";
         ConfigNotLoaded = "config_not_loaded",
             "a new, changed or deleted configuration file is not loaded yet",
             "run `sudo lictor reload`";

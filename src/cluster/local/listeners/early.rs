@@ -117,7 +117,7 @@ impl EarlyRuns {
 }
 
 /// Returns the addresses of this host that the host of a target may mean.
-fn own_ips(host: &str, node: &str, own: &[IpAddr]) -> Vec<IpAddr> {
+pub fn own_ips(host: &str, node: &str, own: &[IpAddr]) -> Vec<IpAddr> {
     let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
     match host.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
         Ok(ip) if ip.is_loopback() || ip.is_unspecified() || own.contains(&ip) => vec![ip],

@@ -90,6 +90,7 @@ async fn compare_addresses(registrations: &Registrations) {
     let cluster = &registrations.cluster;
     let advertised = cluster.identity().advertise;
     let unreachable = cluster.supervisor().job(Code::ServiceListensElsewhere);
+    let closed = cluster.supervisor().job(Code::PublishedPortClosed);
     let loopback = cluster.supervisor().job(Code::LoopbackPublished);
     loop {
         next_round(SURVEY_INTERVAL).await;
@@ -107,8 +108,13 @@ async fn compare_addresses(registrations: &Registrations) {
         endpoints.retain(|_| accepting.next() == Some(false));
         if endpoints.is_empty() {
             unreachable.succeeded();
+            closed.succeeded();
         } else if let (Ok(tcp), Ok(udp)) = (listeners.list(Protocol::Tcp), listeners.list(Protocol::Udp)) {
-            unreachable.set(published::listening_elsewhere(&endpoints, &tcp, &udp));
+            let node = &cluster.identity().node_name;
+            let passing = published::passing_targets(&registrations.state.lock().local, node, &own);
+            let findings = published::examine(&endpoints, &passing, &tcp, &udp);
+            unreachable.set(findings.elsewhere);
+            closed.set(findings.closed);
         }
     }
 }

@@ -6,13 +6,27 @@ use std::{
     sync::Arc,
 };
 
-use lictor_catalog::{Service, fold};
+use super::early::own_ips;
+use crate::local::Local;
+use lictor_catalog::{Key, Service, Status, fold};
 use lictor_io::supervisor::Cause;
 
 /// A published address and port of an instance.
 pub struct Endpoint<'a> {
     service: &'a Service,
     pub address: SocketAddr,
+}
+
+/// The targets of checks, by the ID of their instance.
+pub type Targets = BTreeMap<Key, Vec<SocketAddr>>;
+
+/// The instances that clients cannot reach, by their IDs.
+#[derive(Default)]
+pub struct Findings {
+    /// Their port is open only at other addresses.
+    pub elsewhere: BTreeMap<String, Cause>,
+    /// Their port has no listener, but a check of another port passes.
+    pub closed: BTreeMap<String, Cause>,
 }
 
 /// Returns the endpoints to which clients connect directly. An instance behind a sidecar should listen only on loopback.
@@ -40,24 +54,49 @@ pub fn at_loopback(endpoints: &[Endpoint]) -> BTreeMap<String, Cause> {
     local.map(|endpoint| endpoint.cause("")).collect()
 }
 
-/// Returns the instances whose port is open only at other addresses. A port without any listener is left to the checks,
-/// because NAT may forward it.
-pub fn listening_elsewhere(
-    refusing: &[Endpoint],
-    tcp: &[SocketAddr],
-    udp: &[SocketAddr],
-) -> BTreeMap<String, Cause> {
+/// Returns the addresses of this host that passing checks connect to. `node` and `own` are its name and its addresses.
+pub fn passing_targets(local: &Local, node: &str, own: &[IpAddr]) -> Targets {
+    let mut targets = Targets::new();
+    for (id, check) in local.checks().filter(|(_, check)| check.status == Status::Passing) {
+        let Some((host, port)) = local.definition(id).and_then(|check| check.kind.tcp_target()) else {
+            continue;
+        };
+        // A name counts as its loopback address, because it does not prove that another one works.
+        if let Some(ip) = own_ips(&host, node, own).first() {
+            targets.entry(fold(&check.service_id).into()).or_default().push((*ip, port).into());
+        }
+    }
+    targets
+}
+
+/// Examines the endpoints that have no TCP listener. NAT may forward such a port, which a passing check proves.
+pub fn examine(refusing: &[Endpoint], passing: &Targets, tcp: &[SocketAddr], udp: &[SocketAddr]) -> Findings {
     let other_listeners = BTreeMap::from_iter(tcp.iter().map(|listener| (listener.port(), listener)));
     // The lookup misses a listener that is bound to an interface, and a service may use UDP instead.
     let open = BTreeSet::from_iter(tcp.iter().chain(udp));
-    let find = |endpoint: &Endpoint| {
+    let reached = BTreeSet::from_iter(passing.values().flatten());
+    let mut findings = Findings::default();
+    for endpoint in refusing {
+        let port = endpoint.address.port();
         let mut wildcard = lictor_io::net::unspecified_address(endpoint.address);
-        wildcard.set_port(endpoint.address.port());
-        let is_open = open.contains(&endpoint.address) || open.contains(&wildcard);
-        let other = other_listeners.get(&endpoint.address.port()).filter(|_| !is_open)?;
-        Some(endpoint.cause(&format!(", but listens at {other}")))
-    };
-    refusing.iter().filter_map(find).collect()
+        wildcard.set_port(port);
+        if port == 0
+            || open.contains(&endpoint.address)
+            || open.contains(&wildcard)
+            || reached.contains(&endpoint.address)
+        {
+            continue;
+        }
+        let checked = passing.get(&*fold(&endpoint.service.id)).map_or(&[][..], Vec::as_slice);
+        if let Some(other) = other_listeners.get(&port) {
+            findings.elsewhere.extend([endpoint.cause(&format!(", but listens at {other}"))]);
+        } else if let Some(target) = checked.first()
+            && checked.iter().all(|target| target.port() != port)
+        {
+            findings.closed.extend([endpoint.cause(&format!(", but is checked at port {}", target.port()))]);
+        }
+    }
+    findings
 }
 
 impl Endpoint<'_> {
@@ -85,8 +124,25 @@ mod tests {
             ("127.0.0.1:6379", "10.0.0.1:6379", false),
             ("127.0.0.1:6380", "127.0.0.1:6379", false),
         ] {
-            let found = listening_elsewhere(&endpoints, &parse(tcp), &parse(udp));
+            let found = examine(&endpoints, &Targets::new(), &parse(tcp), &parse(udp)).elsewhere;
             assert_eq!(found.contains_key("redis"), is_found, "TCP {tcp}, UDP {udp}");
+        }
+
+        // The TCP listeners and the passing checks; whether the instance listens elsewhere, and whether its port is closed.
+        for (tcp, checked, expected) in [
+            ("127.0.0.1:6379", "10.0.0.1:6379", (false, false)),
+            ("127.0.0.1:6379", "127.0.0.1:6379", (true, false)),
+            ("127.0.0.1:6379", "0.0.0.0:6379", (true, false)),
+            ("0.0.0.0:6380", "127.0.0.1:6380", (false, true)),
+            ("0.0.0.0:6380", "127.0.0.1:6380 127.0.0.1:6379", (false, false)),
+            ("0.0.0.0:6380", "", (false, false)),
+        ] {
+            let found = examine(&endpoints, &[("redis".into(), parse(checked))].into(), &parse(tcp), &[]);
+            assert_eq!(
+                (!found.elsewhere.is_empty(), !found.closed.is_empty()),
+                expected,
+                "{tcp}, checks of {checked}"
+            );
         }
     }
 }
