@@ -6,7 +6,9 @@ use super::{gossip::membership::Membership, host::interfaces};
 use lictor_admission::Seed;
 use lictor_api::grpc::GrpcServer;
 use lictor_catalog::Subscribe;
-use lictor_cluster::{Cluster, ClusterTasks, Identity, MeshSettings, ServerSettings, Suspicion};
+use lictor_cluster::{
+    Cluster, ClusterTasks, Identity, MeshSettings, SAVED_TOKENS_FILE, ServerSettings, Suspicion,
+};
 use lictor_config::agent::{Reloadable, Settings};
 use lictor_io::net::tls::Tls;
 use lictor_raft as raft;
@@ -125,7 +127,7 @@ pub async fn configure_cluster(cluster: &Cluster, settings: &mut Settings, data_
         settings.autopilot.take().into_iter().for_each(|autopilot| server.configure_autopilot(autopilot));
         server.set_joining(!settings.pool.joining.addresses.is_empty());
     }
-    let token_file = data_dir.filter(|_| settings.saves_tokens).map(|folder| folder.join("acl-tokens.json"));
+    let token_file = data_dir.filter(|_| settings.saves_tokens).map(|folder| folder.join(SAVED_TOKENS_FILE));
     cluster.tokens().open(take(tokens), token_file).await;
 }
 

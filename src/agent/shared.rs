@@ -199,8 +199,10 @@ impl Shared {
         if let Some((files, states)) = files.filter(|_| result.is_ok()) {
             files.set_loaded(states);
         }
-        // Every token may read problems, and the rest of an error can have values of the configuration.
-        self.reloads.report(&result.as_ref().map_err(|error| error.split(": ").next().unwrap_or_default()));
+        match &result {
+            Ok(()) => self.reloads.succeeded(),
+            Err(error) => self.reloads.failed(self.locate(error).await),
+        }
         self.reloads.escalate();
         let (status, text) = match &result {
             Ok(()) => ("passing", "the configuration was reloaded".into()),
@@ -208,6 +210,21 @@ impl Shared {
         };
         self.membership.history.add([http::AgentEvent { status, ..http::AgentEvent::new("reload", text) }]);
         result
+    }
+
+    /// Returns the place of a reload's error, and the changed files if it is in none of them. The rest of the error is
+    /// left out, because it can have values of the configuration, and every token may read problems.
+    async fn locate(&self, error: &str) -> String {
+        /// Maximum number of files that the problem names.
+        const NAMED_MAX: usize = 5;
+        let place = error.split(": ").next().unwrap_or_default();
+        let Some(files) = self.config_files.get() else { return place.into() };
+        let mut changed = files.changed().await;
+        if changed.is_empty() || changed.iter().any(|path| place.starts_with(path) || path.ends_with(place)) {
+            return place.into();
+        }
+        changed.truncate(NAMED_MAX);
+        format!("{place}, after a change of {}", changed.join(", "))
     }
 
     async fn try_reload(&self, cause: Cause) -> Result<(), String> {

@@ -79,6 +79,7 @@ pub use tokens::{
     agent::{AgentSecrets, AgentTokens},
     purpose::TokenPurpose,
     resolver::TokenScope,
+    saved::{SAVED_TOKENS_FILE, parse as parse_saved_tokens},
 };
 pub use write_error::{WriteError, affects_all_calls};
 

@@ -37,9 +37,9 @@ use lictor_io::{file_watch::FileStates, net::tls::AutoEncrypt};
 pub use dns::dnssec::read_key;
 pub use input::flags::{Flags, Format, parse_flags};
 pub use input::go_flags::{FlagError, command, is_switch, parse, parse_bool};
-pub use input::sources::file_states;
+pub use input::sources::{FileTexts, file_states};
 pub use interfaces::{ip_of, is_this_agent, network_of};
-pub use load::{ConfigErrors, load, load_services};
+pub use load::{ConfigErrors, load, load_from, load_services};
 pub use log::Log;
 pub use own_address::AddressSource;
 pub use security::secured_data::UNPROTECTED_KEY;
@@ -79,6 +79,8 @@ pub struct Config {
     pub auto_reload: bool,
     /// State of the configuration files before they were read.
     pub files: FileStates,
+    /// The content of these files. Only an invited agent keeps it.
+    pub texts: Option<FileTexts>,
     pub log: Log,
     /// What to run when a part of the catalog or of the key-value store changes.
     pub watches: Vec<Watch>,
@@ -170,6 +172,11 @@ impl Config {
 }
 
 impl Config {
+    /// Returns whether `lictor init` or an invitation has set this agent up.
+    pub fn is_invited(&self) -> bool {
+        self.agent.reloadable.tls.auto_encrypt.is_invited
+    }
+
     /// Returns the names and addresses of the agent with this ID.
     pub fn identity(&self, node_id: Uuid) -> Identity {
         Identity {

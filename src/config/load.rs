@@ -1,7 +1,7 @@
 //! Combines all configuration sources into one `Config`: reports errors, and checks the rules that involve
 //! several keys.
 
-use std::{fmt, net::SocketAddr};
+use std::{collections::BTreeSet, fmt, net::SocketAddr, path::PathBuf};
 
 use super::{
     Config, Flags, Scripts, addresses,
@@ -10,7 +10,7 @@ use super::{
     input::{
         expand::{Expander, remove_templates},
         reader::{Diagnostics, Fields, LocatedText},
-        sources,
+        sources::{self, FileTexts},
     },
     interfaces,
     security::{auto_encrypt, ignored_keys, secured_data, tls},
@@ -35,11 +35,26 @@ pub struct ConfigErrors(pub Vec<Diagnostic>);
 /// # Errors
 /// Returns all errors of all sources.
 pub fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
+    load_from(flags, None)
+}
+
+/// Works like [`load`]. If there are `texts`, they take the place of the files.
+pub fn load_from(flags: &Flags, texts: Option<FileTexts>) -> Result<Config, ConfigErrors> {
     let new_diagnostics =
         || Diagnostics { ignored_security: flags.ignored_security.clone(), ..Diagnostics::default() };
     let diagnostics = new_diagnostics();
-    let files = sources::file_states(flags);
-    let mut trees = sources::read(flags, &diagnostics);
+    let mut files = sources::file_states(flags);
+    if let Some(texts) = &texts {
+        // Files with another content count as changed since they were loaded.
+        let current = sources::read_texts(flags, &Diagnostics::default());
+        let current = BTreeSet::from_iter(current.0.iter());
+        let state_of = |file: &(PathBuf, String)| {
+            files.get(&file.0).copied().flatten().filter(|_| current.contains(file))
+        };
+        files = texts.0.iter().map(|file| (file.0.clone(), state_of(file))).collect();
+    }
+    let texts = texts.unwrap_or_else(|| sources::read_texts(flags, &diagnostics));
+    let mut trees = sources::parse(flags, &texts, &diagnostics);
     if !flags.extra.is_empty() {
         let text = format!("Unexpected extra arguments: [{}]", flags.extra.join(" "));
         diagnostics.error(SourceLocation::default(), text);
@@ -97,6 +112,7 @@ pub fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
     warnings.dedup();
     config.warnings = warnings.iter().map(Diagnostic::to_string).collect();
     config.files = files;
+    config.texts = config.is_invited().then_some(texts);
     let keys = ignored.into_inner();
     let lacks_acls = keys.iter().any(|key| ignored_keys::restricts_access(key));
     config.agent.ignored_security = agent::IgnoredSecurity { keys, lacks_acls };
@@ -200,7 +216,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     let internal_rpc = &config.agent.reloadable.tls.internal_rpc;
     if config.server && !config.may_bootstrap && internal_rpc.verify_incoming && !internal_rpc.verify_outgoing
     {
-        let text = "tls.internal_rpc.verify_incoming is set without verify_outgoing: this server sends its own requests without TLS, and other servers with the same settings reject them; set verify_server_hostname = true in tls.internal_rpc";
+        let text = "tls.internal_rpc.verify_incoming is set without verify_outgoing: this server sends its own requests without TLS, and other servers with the same settings reject them; set tls { internal_rpc { verify_server_hostname = true } }";
         diagnostics.warn(SourceLocation::default(), text);
     }
     let agent = &config.agent;

@@ -160,6 +160,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         leave_on_terminate: top.bool("leave_on_terminate").unwrap_or(!server),
         auto_reload: top.bool("auto_reload_config").unwrap_or(false),
         files: Default::default(),
+        texts: None,
         skip_leave_on_interrupt: top.bool("skip_leave_on_interrupt").unwrap_or(server),
         log: log::read(&mut top, if dev { "DEBUG" } else { "INFO" }),
         watches: watches::read(&mut top),

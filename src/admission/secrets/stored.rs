@@ -57,6 +57,11 @@ impl Stored {
         atomic_file::write(&data_dir.join(SECRETS_FILE), &bytes)
     }
 
+    /// Returns the last secrets from the servers. `None` until one has responded.
+    pub fn fetched(&self) -> Option<&HostSecrets> {
+        self.secrets.as_ref()
+    }
+
     /// Returns the certificates that have replaced those in `ca_file`, as PEM. `None` before the first rotation.
     pub fn rotated_authorities(&self) -> Option<String> {
         let secrets = self.secrets.as_ref().filter(|secrets| secrets.rotation.number > 0)?;

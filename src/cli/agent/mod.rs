@@ -2,6 +2,8 @@
 
 pub mod address;
 mod banner;
+mod joined_as;
+mod last_config;
 pub mod log;
 mod notify;
 pub mod reload;
@@ -9,7 +11,7 @@ mod standby;
 pub mod validate;
 mod watches;
 
-use std::{env, fs, io, path::PathBuf, pin::pin, sync::Arc, thread, time::Duration};
+use std::{env, fs, io, path::PathBuf, pin::pin, thread, time::Duration};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::{
@@ -21,11 +23,12 @@ use tokio::{
 use self::{
     address::AddressWatch,
     banner::{banner, first_steps},
+    last_config::StartConfig,
     watches::Watches,
 };
 use super::{
     failure::{Failure, Outcome, ResultExt},
-    init::at_start,
+    init::{at_start, secrets_file},
     output::report,
 };
 use lictor_admission::standing::Objection;
@@ -37,7 +40,6 @@ use lictor_consul::data_dir as consul_dir;
 use lictor_io::{
     file_watch::{FileStates, FileWatch},
     host::{Signal, Signals},
-    net::tls::{Loaded, Tls},
     task::{block_on, spawn_blocking},
     telemetry::Monitor,
 };
@@ -48,7 +50,8 @@ pub fn run(mut flags: Flags) -> Outcome {
         notify::take_sockets_back();
     }
     let loaded = block_on(Box::pin(load_files(&mut flags)));
-    let (config, tls) = loaded.map_err(|error| Failure::new(error.to_string()))??;
+    let start = loaded.map_err(|error| Failure::new(error.to_string()))??;
+    let config = &start.config;
     let (level, monitor) = log::start(&config.log).map_err(Failure::new)?;
     raise_open_files_limit();
     // This changes environment variables, which is safe only before the runtime starts its threads.
@@ -59,7 +62,7 @@ pub fn run(mut flags: Flags) -> Outcome {
         has_certificate: config.agent.reloadable.tls.has_https_certificate(),
     });
     let runtime = start_runtime(config.server).map_err(|error| Failure::new(error.to_string()))?;
-    let outcome = runtime.block_on(run_process(flags, config, (activation, tls), level, monitor));
+    let outcome = runtime.block_on(run_process(flags, start, activation, level, monitor));
     // All tasks have stopped or exceeded their time limit. Do not wait for threads that still block on disk
     // I/O.
     runtime.shutdown_background();
@@ -81,31 +84,20 @@ fn start_runtime(is_server: bool) -> io::Result<Runtime> {
 
 /// Runs an agent on the runtime of the caller, who also sets up the log.
 pub async fn simulate(mut flags: Flags) -> Outcome {
-    let ((config, tls), level) = (load_files(&mut flags).await?, log::LevelHandle::without_log());
-    run_process(flags, config, (Activation::default(), tls), level, Monitor::default()).await
+    let start = load_files(&mut flags).await?;
+    run_process(flags, start, Activation::default(), log::LevelHandle::without_log(), Monitor::default())
+        .await
 }
 
-async fn load_files(flags: &mut Flags) -> Result<(Config, Arc<Tls>), Failure> {
-    let mut config = read(flags);
-    let before_join = config.as_ref().ok().cloned().or_else(|| at_start::load_before_join(flags));
-    if let Some(before_join) = before_join
+async fn load_files(flags: &mut Flags) -> Result<StartConfig, Failure> {
+    let start = StartConfig::load(flags);
+    let config = start.as_ref().ok().map(|start| start.config.clone());
+    if let Some(before_join) = config.or_else(|| at_start::load_before_join(flags))
         && at_start::join(flags, &before_join).await.map_err(|error| Failure::new(format!("==> {error}")))?
     {
-        config = read(flags);
+        return StartConfig::load(flags);
     }
-    let config = config?;
-    let tls = load_tls(&config)?;
-    Ok((config, tls))
-}
-
-fn read(flags: &Flags) -> Result<Config, Failure> {
-    load(flags).map_err(|errors| Failure::new(format!("==> {errors}")))
-}
-
-fn load_tls(config: &Config) -> Result<Arc<Tls>, Failure> {
-    let tls =
-        Loaded::load(&config.agent.reloadable.tls).map_err(|error| Failure::new(format!("==> {error}")))?;
-    Ok(Arc::new(Tls::from(tls)))
+    start
 }
 
 /// Raises the soft limit of open files, because each client connection and each query to a recursor needs
@@ -140,15 +132,16 @@ enum Ending {
 /// Runs the agent until the process ends, and returns its exit code.
 async fn run_process(
     mut flags: Flags,
-    mut config: Config,
-    (activation, mut tls): (Activation, Arc<Tls>),
+    mut start: StartConfig,
+    activation: Activation,
     level: log::LevelHandle,
     monitor: Monitor,
 ) -> Outcome {
     let open =
         |config: &Config| config.data_dir.as_deref().map(DataDir::open).transpose().map_err(Failure::new);
-    let mut data_dir = open(&config)?;
-    let is_invited = tls.current().settings().auto_encrypt.is_invited;
+    let config = &start.config;
+    let mut data_dir = open(config)?;
+    let is_invited = config.is_invited();
     if let (Some(consul), Some(own)) = (&config.consul_dir, &data_dir) {
         consul_dir::take_over(consul, own.path(), is_invited, decode_service).map_err(Failure::new)?;
     }
@@ -157,24 +150,28 @@ async fn run_process(
     let mut process = Process { activation, level, monitor, signals };
     loop {
         if let Some(own) = data_dir.as_ref().filter(|_| is_invited) {
-            let Some(ready) =
-                standby::wait(&mut flags, config, own.path(), &mut process.signals, &mut process.activation)
-                    .await?
+            let Some(ready) = standby::wait(
+                &mut flags,
+                start.config,
+                own.path(),
+                &mut process.signals,
+                &mut process.activation,
+            )
+            .await?
             else {
                 return end(0);
             };
-            config = ready;
-            tls = load_tls(&config)?;
+            start = ready;
         }
         let keeps_sockets = is_invited && notify::has_service_manager();
         if keeps_sockets {
-            process.activation.keep_open(&config.agent);
+            process.activation.keep_open(&start.config.agent);
         } else {
             process.activation.close_kept();
         }
-        match run_agent(flags.clone(), &config, data_dir, tls.clone(), &mut process).await? {
+        match run_agent(flags.clone(), &start, data_dir, &mut process).await? {
             Ending::Exit(outcome) => return outcome,
-            Ending::StartAgain => data_dir = open(&config)?,
+            Ending::StartAgain => data_dir = open(&start.config)?,
         }
         if keeps_sockets {
             notify::take_sockets_back();
@@ -185,9 +182,8 @@ async fn run_process(
 /// Runs one agent until it has stopped.
 async fn run_agent(
     flags: Flags,
-    config: &Config,
+    StartConfig { config, tls, is_copy }: &StartConfig,
     data_dir: Option<DataDir>,
-    tls: Arc<Tls>,
     Process { activation, level, monitor, signals }: &mut Process,
 ) -> Result<Ending, Failure> {
     let node_id = node_id(config.data_dir.as_deref(), config.node_id).map_err(Failure::new)?;
@@ -195,7 +191,7 @@ async fn run_agent(
     if !config.log.json {
         banner(config, &identity, activation);
     }
-    config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    validate::warnings_of(config).iter().for_each(|warning| tracing::warn!("{warning}"));
     activation.unused.iter().for_each(|unused| tracing::warn!("{unused}"));
     let kept_sockets = activation.kept_descriptors();
     let activation = activation.for_agent(&config.agent).context("Error copying the inherited sockets")?;
@@ -207,7 +203,7 @@ async fn run_agent(
     let (new_warnings, warnings) = watch::channel(Vec::new());
     let config_reader =
         config_reader(flags.clone(), config.clone(), level.clone(), new_watches, new_warnings);
-    let resources = Resources { data_dir, activation, tls, monitor: monitor.clone() };
+    let resources = Resources { data_dir, activation, tls: tls.clone(), monitor: monitor.clone() };
     let mut settings = config.agent.clone();
     // An agent that has joined by itself is not notified when its host shuts down.
     settings.is_permanent &= at_start::joined_directory(config).is_none();
@@ -219,7 +215,14 @@ async fn run_agent(
         }
     };
     agent.set_reload_warnings(warnings);
+    last_config::store(&flags, config.texts.as_ref());
+    joined_as::remember(config);
     agent.set_config_files(flags, config.files.clone());
+    if *is_copy {
+        tracing::warn!("the agent has started with its last configuration, because it cannot use its files");
+        // This logs the errors, and reports them as a problem until a reload succeeds.
+        reload(&agent, false).await;
+    }
     let mut watchdog = notify::watchdog_interval().map(tokio::time::interval);
     let leaving = agent.leave_requested();
     let (mut ready, mut is_ready) = (pin!(agent.ready()), false);
@@ -343,6 +346,7 @@ fn config_reader(
 ) -> lictor_agent::ReadConfig {
     Box::new(move || {
         let config = load(&flags).map_err(|errors| errors.to_string())?;
+        secrets_file::check_token(&config).map_err(|error| error.to_string())?;
         let ignored = &started.agent.ignored_security.keys;
         if let Some(key) = config.agent.ignored_security.keys.iter().find(|key| !ignored.contains(key))
             && config.agent.reloadable.tls != started.agent.reloadable.tls
@@ -351,8 +355,8 @@ fn config_reader(
                 "-ignore-security-key would now ignore {key} and change the settings of TLS; correct them, or restart the agent"
             ));
         }
-        config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        let mut all = config.warnings.clone();
+        let mut all = validate::warnings_of(&config);
+        all.iter().for_each(|warning| tracing::warn!("{warning}"));
         for key in started.keys_changed_until_restart(&config) {
             tracing::warn!(key, "this key has changed, and takes effect at the next start only");
             all.push(format!("this change needs a restart of the agent: {key}"));
@@ -376,7 +380,9 @@ fn config_reader(
         }
         tls.auto_encrypt.is_for_https = started.agent.reloadable.tls.auto_encrypt.is_for_https;
         let (level, watches) = (level.clone(), watches.clone());
+        let flags = flags.clone();
         let apply = move || {
+            last_config::store(&flags, config.texts.as_ref());
             watches.send_replace(config.watches);
             level.set(&config.log.level)
         };

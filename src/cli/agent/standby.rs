@@ -5,7 +5,7 @@ use std::{net::IpAddr, path::Path, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
-use super::{address::AddressWatch, notify};
+use super::{address::AddressWatch, last_config::StartConfig, notify};
 use crate::{
     failure::Failure,
     init::{layout::STANDBY_FILE, servers::Servers},
@@ -31,7 +31,7 @@ pub async fn wait(
     data_dir: &Path,
     signals: &mut Signals,
     sockets: &mut Activation,
-) -> Result<Option<Config>, Failure> {
+) -> Result<Option<StartConfig>, Failure> {
     let mut address = AddressWatch::new(&config, data_dir);
     let mut shown = String::new();
     let mut next_report = Instant::now();
@@ -85,7 +85,7 @@ pub async fn wait(
         notify::status("");
     }
     flags.own_address = chosen;
-    load(flags).map(Some).map_err(|errors| Failure::new(format!("==> {errors}")))
+    StartConfig::load(flags).map(Some)
 }
 
 fn describe_copy(node: &str, own: IpAddr, copy: &RefusedCopy, data_dir: &Path) -> String {

@@ -6,11 +6,13 @@ use clap::Args;
 use rustix::process::geteuid;
 use serde::Serialize;
 
+use super::{joined_as, last_config::StartConfig};
 use crate::{
     failure::{Failure, Outcome},
     init::{
         at_start,
         layout::{Layout, SYSTEM_CONFIG},
+        secrets_file,
         user::{self, User},
     },
     output::{OutputFormat, print, print_error, print_serialized},
@@ -101,7 +103,14 @@ fn check(arguments: &Validate, warnings: &mut Vec<String>) -> Outcome {
         config = load(&flags);
     }
     let config = config.map_err(|errors| failed(errors.to_string()))?;
-    warnings.extend(config.warnings.iter().cloned());
+    warnings.extend(warnings_of(&config));
+    // The unit may pass a token in another way, so this fails only if the same files have had one.
+    if let Err(error) = secrets_file::check_token(&config)
+        && *for_unit
+        && StartConfig::load(&flags).is_ok_and(|start| start.is_copy)
+    {
+        return Err(failed(error.to_string()));
+    }
     check_zones(&config, warnings)?;
     // Other files may be meant for another host, or for the time after Consul has stopped. A reload opens no port.
     let is_own = is_of_unit && config.agent.reloadable.tls.auto_encrypt.is_invited;
@@ -119,6 +128,14 @@ fn check(arguments: &Validate, warnings: &mut Vec<String>) -> Outcome {
         })?;
     }
     Ok(())
+}
+
+/// Returns the warnings of a configuration, including those that depend on what an invited host has stored.
+pub(super) fn warnings_of(config: &Config) -> Vec<String> {
+    let mut warnings = config.warnings.clone();
+    warnings.extend(secrets_file::check_token(config).err().map(|error| error.to_string()));
+    warnings.extend(joined_as::warnings(config));
+    warnings
 }
 
 /// Returns why the agent could not open a port on this host. Only for the host's own agent are other ports than 53 checked.

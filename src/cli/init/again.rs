@@ -102,6 +102,7 @@ pub fn ignored_flags(flags: &Init, config: &Config) -> Vec<&'static str> {
         ("-client", flags.client.is_some_and(|ip| agent.http_addrs.iter().all(|own| own.ip() != ip))),
         ("-node", is_other(&flags.node, &config.node_name)),
         ("-datacenter", is_other(&flags.datacenter, &config.datacenter)),
+        ("-domain", is_other(&flags.domain, agent.reloadable.dns.domain.trim_end_matches('.'))),
         ("-no-https", flags.no_https && !agent.https_addrs.is_empty()),
         ("-restore", flags.restore.is_some()),
         ("-from-consul", !flags.from_consul.is_empty()),

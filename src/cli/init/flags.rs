@@ -3,6 +3,7 @@
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use clap::Args;
+use rustls::pki_types::DnsName;
 
 use crate::{flags::parse_duration, output::OutputFormat};
 
@@ -14,7 +15,7 @@ pub struct Init {
     #[arg(long, value_name = "FILE")]
     pub invitation_file: Option<String>,
     /// fail without an invitation, instead of creating a datacenter; a host that is set up needs none
-    #[arg(long, conflicts_with_all = ["datacenter", "restore"])]
+    #[arg(long, conflicts_with_all = ["datacenter", "domain", "restore"])]
     pub join: bool,
     /// keep trying for this long until the servers answer, such as 10m
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
@@ -34,6 +35,9 @@ pub struct Init {
     /// for the first server: name of the datacenter (default dc1)
     #[arg(long, value_name = "NAME", conflicts_with_all = ["invitation", "invitation_file"])]
     pub datacenter: Option<String>,
+    /// for the first server: DNS domain of all datacenters, which cannot be changed later (default consul)
+    #[arg(long, value_parser = parse_domain, conflicts_with_all = ["invitation", "invitation_file"])]
+    pub domain: Option<String>,
     /// for the first server: snapshot of a datacenter that has lost all its servers
     #[arg(long, value_name = "FILE", conflicts_with_all = ["invitation", "invitation_file"])]
     pub restore: Option<PathBuf>,
@@ -54,4 +58,15 @@ pub struct Init {
     pub https: bool,
     #[command(flatten)]
     pub output: OutputFormat,
+}
+
+/// Maximum length of a domain. A name in a certificate also has a node and a datacenter, and at most 253 bytes.
+const DOMAIN_BYTES_MAX: usize = 120;
+
+fn parse_domain(text: &str) -> Result<String, String> {
+    let domain = text.trim_matches('.').to_ascii_lowercase();
+    if domain.len() > DOMAIN_BYTES_MAX || DnsName::try_from(domain.as_str()).is_err() {
+        return Err(format!("expected a domain name such as consul, with at most {DOMAIN_BYTES_MAX} bytes"));
+    }
+    Ok(domain)
 }

@@ -25,14 +25,17 @@ pub async fn turn_on(layout: &Layout, has_unit: bool) -> Result<bool, String> {
     }
     let path = layout.file(HTTPS);
     if path.exists() {
-        return Err(format!("{} exists, and does not turn HTTPS on; set lictor.https in it", path.display()));
+        return Err(format!(
+            "{} exists, and does not turn HTTPS on; set lictor {{ https = true }} in it",
+            path.display()
+        ));
     }
     atomic_file::write(&path, HTTPS_FILE.as_bytes())?;
     set_mode(&path, 0o644)?;
     let result = is_on();
     if result != Ok(true) {
         atomic_file::remove(&path)?;
-        let other = "another setting prevents -https: lictor.https = false, ports.https = -1, or a cert_file for HTTPS";
+        let other = "another setting prevents -https: lictor { https = false }, ports { https = -1 }, or a cert_file for HTTPS";
         return Err(result.err().unwrap_or(other.into()));
     }
     report(format!("Wrote {}.", path.display()));

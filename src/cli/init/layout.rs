@@ -144,6 +144,11 @@ pub fn volume() -> Option<PathBuf> {
     (!is_in_use).then_some(volume)
 }
 
+/// Returns whether a configuration directory is that of an agent that has joined by itself.
+pub fn is_in_data_dir(config: &Path) -> bool {
+    config.ends_with(OWN_CONFIG) && config.join("../format").exists()
+}
+
 fn directory_in(variable: &str) -> Option<PathBuf> {
     host::variable(variable).filter(|name| !name.is_empty()).map(PathBuf::from)
 }

@@ -14,6 +14,7 @@ pub mod permissions;
 mod reach;
 mod render;
 pub mod reset;
+pub mod secrets_file;
 pub mod servers;
 mod setup;
 pub mod unit;
@@ -121,7 +122,7 @@ async fn run(flags: &Init) -> Result<Summary, Failure> {
     setup.owner = User::find().filter(|_| is_system);
     match &before {
         Some(before) => create(&setup, before).await.map_err(failed)?,
-        None => repair(&setup, flags).map_err(failed)?,
+        None => repair(&setup, flags).await.map_err(failed)?,
     }
     let adds_https =
         flags.https && before.is_none() && https::turn_on(&setup.layout, has_unit).await.map_err(failed)?;
@@ -212,7 +213,11 @@ fn plan(flags: &Init) -> Result<Setup, String> {
     let config = load_defaults(&arguments)?;
     let origin = match invitation {
         Some(text) => Origin::Invited(text.parse()?),
-        None => Origin::First { datacenter: config.datacenter, snapshot: flags.restore.clone() },
+        None => Origin::First {
+            datacenter: config.datacenter,
+            domain: flags.domain.clone().unwrap_or_else(|| "consul".into()),
+            snapshot: flags.restore.clone(),
+        },
     };
     let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
     let default_http = consul.as_ref().map_or((loopback, 8500).into(), |consul| consul.http_addr);
@@ -318,12 +323,13 @@ async fn create(setup: &Setup, before: &Before) -> Result<(), String> {
     Ok(())
 }
 
-/// Sets the owners and modes of a host that is set up, and names the flags that come too late.
-fn repair(setup: &Setup, flags: &Init) -> Result<(), String> {
+/// Repairs the files of a host that is set up, and names the flags that come too late.
+async fn repair(setup: &Setup, flags: &Init) -> Result<(), String> {
     let path = setup.layout.file(CONFIG);
     report(format!("This host is set up already; {} stays as it is.", path.display()));
     // The start of the agent reports an invalid configuration.
-    let ignored = setup.layout.load().map(|config| again::ignored_flags(flags, &config)).unwrap_or_default();
+    let config = setup.layout.load();
+    let ignored = config.as_ref().map(|config| again::ignored_flags(flags, config)).unwrap_or_default();
     if !ignored.is_empty() {
         print_error(format_args!(
             "Ignored {}, because such flags apply only to a new host.",
@@ -336,7 +342,15 @@ fn repair(setup: &Setup, flags: &Init) -> Result<(), String> {
     {
         atomic_file::write(&setup.layout.file(AUTHORITY), authorities.as_bytes())?;
     }
-    permissions::apply(&setup.layout, setup.owner)
+    permissions::apply(&setup.layout, setup.owner)?;
+    if let Ok(config) = &config
+        && secrets_file::repair(&setup.layout, config)?
+    {
+        permissions::make_secret(&setup.layout.file(SECRETS), setup.owner)?;
+        // A stopped agent reads the file at its start, and a failed reload is a problem that the next step reports.
+        let _is_reloaded = own_client(&setup.layout, config)?.send(Request::put("/v1/agent/reload")).await;
+    }
+    Ok(())
 }
 
 /// Gives a host of 0.1.0 a key that outlasts its data directory. That is the one of its agent, which can write nowhere else.
@@ -391,7 +405,10 @@ fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bo
         lines.push(format!("  {sudo}lictor invite -server -uses 2    # two further servers"));
         lines.push(format!("  {sudo}lictor invite -uses 50 -ttl 24h  # client agents"));
     }
-    if matches!(setup.origin, Origin::First { snapshot: Some(_), .. }) {
+    if let Origin::First { snapshot: Some(_), domain, .. } = &setup.origin {
+        lines.push(format!(
+            "\nThis server has the domain {domain}. If your other hosts have another one, reset it, and restore with -domain."
+        ));
         lines.push(format!(
             "\nThe data is that of the snapshot. Copy your admin.token to {}, and then:",
             admin.display()

@@ -94,6 +94,7 @@ node_name  = {node}
 datacenter = {datacenter}
 server     = {is_server}
 
+# All hosts need the same values here. `alt_domain` adds a second domain.
 primary_datacenter = {primary}
 domain             = {domain}
 {data}{bind}{advertise_wan}{client}

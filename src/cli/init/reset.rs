@@ -13,7 +13,7 @@ use super::{
     departure::{Departure, check_server, free_name, leave, plan_departure, refusal},
     layout::{
         ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, HTTPS, KEYS, KNOWN, Layout, OWN_CONFIG,
-        SECRETS, volume,
+        SECRETS, is_in_data_dir, volume,
     },
     setup::entries,
     unit,
@@ -49,7 +49,7 @@ pub struct Reset {
 
 /// The names of everything that an agent stores in its data directory, without their extensions. The format comes last,
 /// because a directory without it must have no other data.
-const AGENT_FILES: [&str; 29] = [
+const AGENT_FILES: [&str; 30] = [
     "acl-tokens",
     "address",
     "agent",
@@ -65,6 +65,7 @@ const AGENT_FILES: [&str; 29] = [
     "host",
     "host-secrets",
     "https",
+    "joined-as",
     "mesh",
     "node-id",
     "quarantine",
@@ -93,7 +94,7 @@ async fn run(mut flags: Reset) -> Result<(), String> {
     let is_system = flags.dir.is_none();
     let has_unit = is_system && unit::has_systemd();
     let mut layout = Layout::of_flag(flags.dir.clone())?;
-    if layout.config.ends_with(OWN_CONFIG) && layout.file("../format").exists()
+    if is_in_data_dir(&layout.config)
         || layout.file(OWN_CONFIG).join(HOST).exists()
         || layout.joined_by_agent().is_some()
     {

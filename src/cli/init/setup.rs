@@ -41,6 +41,7 @@ pub enum Origin {
     /// The first server. It can restore a snapshot.
     First {
         datacenter: String,
+        domain: String,
         snapshot: Option<PathBuf>,
     },
     Invited(InvitationLine),
@@ -200,9 +201,9 @@ impl Setup {
             }
         };
         let (joined, authorities) = match &self.origin {
-            Origin::First { datacenter, snapshot } => {
-                self.first(datacenter, snapshot.as_deref()).inspect_err(|_| self.remove_files(before))?
-            }
+            Origin::First { datacenter, domain, snapshot } => self
+                .first(datacenter, domain, snapshot.as_deref())
+                .inspect_err(|_| self.remove_files(before))?,
             Origin::Invited(line) => {
                 let (node, token) = (self.own.node.as_str().into(), Secret(token.as_str().into()));
                 let join =
@@ -290,7 +291,12 @@ impl Setup {
         Ok((token, key))
     }
 
-    fn first(&self, datacenter: &str, snapshot: Option<&Path>) -> Result<(Joined, String), String> {
+    fn first(
+        &self,
+        datacenter: &str,
+        domain: &str,
+        snapshot: Option<&Path>,
+    ) -> Result<(Joined, String), String> {
         let management = Secret(random::id().to_string().into());
         let authority = match snapshot {
             None => {
@@ -318,7 +324,7 @@ impl Setup {
             role: HostRole::Server,
             datacenter: datacenter.into(),
             primary_datacenter: datacenter.into(),
-            domain: "consul".into(),
+            domain: domain.into(),
             gossip_key: authority.gossip_key.clone(),
             signs_https: true,
             ..Joined::default()

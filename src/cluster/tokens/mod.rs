@@ -15,4 +15,4 @@ pub(super) mod dns;
 pub(super) mod purpose;
 mod remote;
 pub(super) mod resolver;
-mod saved;
+pub(crate) mod saved;

@@ -9,6 +9,9 @@ use super::purpose::TokenPurpose;
 use lictor_catalog::Secret;
 use lictor_io::atomic_file;
 
+/// Name of the file in the data directory.
+pub const SAVED_TOKENS_FILE: &str = "acl-tokens.json";
+
 /// The saved tokens, by purpose.
 #[derive(Default)]
 pub struct SavedTokens {
@@ -57,7 +60,7 @@ impl SavedTokens {
 }
 
 /// Returns the tokens in a file. Unknown names are ignored.
-fn parse(bytes: &[u8]) -> Option<BTreeMap<TokenPurpose, Secret>> {
+pub fn parse(bytes: &[u8]) -> Option<BTreeMap<TokenPurpose, Secret>> {
     let by_name: BTreeMap<String, String> = serde_json::from_slice(bytes).ok()?;
     let secrets = by_name.into_iter().filter(|(_, secret)| !secret.is_empty());
     let secrets =

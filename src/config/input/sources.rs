@@ -1,7 +1,7 @@
 //! Reads the configuration sources into trees, and merges them in the order of their priority.
 
 use std::{
-    fs, io,
+    fmt, fs, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -30,11 +30,24 @@ const ENTRIES_MAX: usize = 50_000;
 /// Maximum number of `lictor` blocks in one file.
 const LICTOR_BLOCKS_MAX: usize = 100;
 
+/// The paths and the decoded texts of configuration files, in the order of their priority. Clones share them.
+#[derive(Clone, Default, PartialEq)]
+pub struct FileTexts(pub Arc<Vec<(PathBuf, String)>>);
+
+/// Shows only the paths, because the texts have secrets.
+impl fmt::Debug for FileTexts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.iter().map(|(path, _)| path)).finish()
+    }
+}
+
 /// Reads all sources in order of increasing priority: list flags, files, other flags, `-hcl` texts.
 pub fn read(flags: &Flags, diagnostics: &Diagnostics) -> Vec<Vec<Member>> {
-    let mut lists = Vec::new();
-    merge(&mut lists, flags.keys.lists.clone());
-    let mut trees = vec![lists];
+    parse(flags, &read_texts(flags, diagnostics), diagnostics)
+}
+
+/// Reads the files that the flags name.
+pub fn read_texts(flags: &Flags, diagnostics: &Diagnostics) -> FileTexts {
     let paths: Vec<PathBuf> =
         flags.paths.iter().flat_map(|path| files(Path::new(path), flags.format, diagnostics)).collect();
     // Files above their own limit are reported by name.
@@ -45,14 +58,23 @@ pub fn read(flags: &Flags, diagnostics: &Diagnostics) -> Vec<Vec<Member>> {
         let text =
             format!("the configuration files in {paths} have {bytes} bytes; expected at most {max} MiB");
         diagnostics.error(SourceLocation::default(), text);
-    } else {
-        for file in &paths {
-            let Some(mut tree) = read_file(file, flags.format, diagnostics) else { continue };
-            if flags.packaged_file.as_ref() == Some(file) {
-                tree.retain(|member| !is_for_single_server(member));
-            }
-            trees.push(tree);
+        return FileTexts::default();
+    }
+    let with_text = |path: PathBuf| read_text(&path, diagnostics).map(|text| (path, text));
+    FileTexts(Arc::new(paths.into_iter().filter_map(with_text).collect()))
+}
+
+/// Works like [`read`], with these texts as the files.
+pub fn parse(flags: &Flags, texts: &FileTexts, diagnostics: &Diagnostics) -> Vec<Vec<Member>> {
+    let mut lists = Vec::new();
+    merge(&mut lists, flags.keys.lists.clone());
+    let mut trees = vec![lists];
+    for (path, text) in texts.0.iter() {
+        let Some(mut tree) = parse_text(path, text, flags.format, diagnostics) else { continue };
+        if flags.packaged_file.as_ref() == Some(path) {
+            tree.retain(|member| !is_for_single_server(member));
         }
+        trees.push(tree);
     }
     let mut scalars = Vec::new();
     merge(&mut scalars, flags.keys.scalars.clone());
@@ -213,6 +235,10 @@ fn list(directory: &Path, entries_max: usize) -> io::Result<Vec<PathBuf>> {
 
 /// Parses a file. Returns `None` if it is empty or invalid.
 pub fn read_file(path: &Path, format: Option<Format>, diagnostics: &Diagnostics) -> Option<Vec<Member>> {
+    parse_text(path, &read_text(path, diagnostics)?, format, diagnostics)
+}
+
+fn read_text(path: &Path, diagnostics: &Diagnostics) -> Option<String> {
     let file: Arc<str> = path.display().to_string().into();
     let report = |text: String| {
         diagnostics.error(SourceLocation { file: file.clone(), line: 0, column: 0 }, text);
@@ -225,13 +251,22 @@ pub fn read_file(path: &Path, format: Option<Format>, diagnostics: &Diagnostics)
         report(format!("the file is too large; expected at most {} MiB", FILE_BYTES_MAX >> 20));
         return None;
     };
-    let text = file_text::decode(bytes).map_err(|error| report(format!("failed to parse: {error}"))).ok()?;
+    file_text::decode(bytes).map_err(|error| report(format!("failed to parse: {error}"))).ok()
+}
+
+fn parse_text(
+    path: &Path,
+    text: &str,
+    format: Option<Format>,
+    diagnostics: &Diagnostics,
+) -> Option<Vec<Member>> {
+    let file: Arc<str> = path.display().to_string().into();
     if text.trim_start_matches('\u{feff}').trim().is_empty() {
         return None;
     }
     let parsed = match format.or(Format::from_path(path)) {
-        Some(Format::Json) => parse_json(&file, &text, diagnostics),
-        _ => parse_hcl(&file, &text, diagnostics),
+        Some(Format::Json) => parse_json(&file, text, diagnostics),
+        _ => parse_hcl(&file, text, diagnostics),
     };
     into_members(parsed, diagnostics)
 }

@@ -1,6 +1,6 @@
 //! Restarts and reboots as an operator makes them. On hosts from `lictor init`, no answer may be wrong for a moment.
 
-use std::time::Duration;
+use std::{fs, time::Duration};
 
 use super::services;
 use crate::{
@@ -11,12 +11,22 @@ use crate::{
 
 const ASK_PAUSE: Duration = Duration::from_millis(100);
 
-/// Stops an agent for up to 12 s. Its instance must stay in all answers of its datacenter.
+/// Stops an agent for up to 12 s. Its instance must stay in all answers of its datacenter, even if an invited
+/// host has a broken file then.
 pub fn restart(world: &mut World, at: usize) {
     stop(world, at);
     watch(world, at, true, fastrand::u64(..12_000));
+    let typo = world.hosts[at].folder.join("typo.hcl");
+    let has_typo = world.hosts[at].is_invited && fastrand::bool();
+    if has_typo {
+        fs::write(&typo, "service {").unwrap();
+    }
     world.start(at);
     watch(world, at, true, 10_000);
+    if has_typo {
+        fs::remove_file(typo).unwrap();
+        world.hosts[at].process.as_ref().expect("the agent runs").signal("HUP");
+    }
 }
 
 /// Reboots a host. Its instance must be in no answer from before its program stops until that runs again.

@@ -3,6 +3,7 @@
 mod audit;
 mod audit_trail;
 mod backups;
+mod broken_files;
 mod client;
 mod consul_snapshot;
 mod corrections;
@@ -61,6 +62,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     audit::SCENARIOS,
     audit_trail::SCENARIOS,
     backups::SCENARIOS,
+    broken_files::SCENARIOS,
     client::SCENARIOS,
     consul_snapshot::SCENARIOS,
     corrections::SCENARIOS,
