@@ -106,7 +106,7 @@ impl Agent {
         let data_dir = resources.data_dir.as_ref().map(DataDir::path);
         if !settings.https_addrs.is_empty() && resources.tls.current().settings().https.verify_incoming {
             tracing::info!(
-                "HTTPS requires client certificates; tls.https.verify_incoming = false admits browsers without one"
+                "HTTPS requires client certificates; tls {{ https {{ verify_incoming = false }} }} admits browsers without one"
             );
         }
         let state_dir = data_dir.filter(|_| !settings.in_memory);

@@ -134,7 +134,7 @@ pub async fn configure_cluster(cluster: &Cluster, settings: &mut Settings, data_
 /// Warns if other hosts can use the RPC port of this server without TLS. `acls` says whether access control is enabled.
 fn warn_of_plain_rpc(listener: SocketAddr, acls: bool) {
     let port = listener.port();
-    let advice = "set verify_incoming in tls.internal_rpc, or protect the port with a firewall";
+    let advice = "set tls { internal_rpc { verify_incoming = true } }, or protect the port with a firewall";
     if acls {
         tracing::warn!(
             port,

@@ -134,7 +134,7 @@ impl Acceptor {
         let permission = match tls.check_server(certificate) {
             Ok(()) => Permission::All,
             Err(_) if certificate.is_none() && !tls.accepts_plain() => Permission::Nothing(
-                "tls: certificate required: the server accepts only agents with a certificate; set auto_encrypt.tls, or cert_file and key_file in tls.internal_rpc".into(),
+                "tls: certificate required: the server accepts only agents with a certificate; set auto_encrypt { tls = true }, or cert_file and key_file in tls.internal_rpc".into(),
             ),
             Err(missing) => Permission::Client(format!("only servers may do this: {missing}").into()),
         };

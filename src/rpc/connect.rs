@@ -140,7 +140,7 @@ impl Connector {
                 match error.get_ref().and_then(|inner| inner.downcast_ref()) {
                     Some(Error::AlertReceived(AlertDescription::CertificateRequired)) if is_anonymous => {
                         ConnectError::Tls(format!(
-                            "the server {server} signs no certificates; set auto_encrypt.allow_tls there"
+                            "the server {server} signs no certificates; set auto_encrypt {{ allow_tls = true }} there"
                         ))
                     }
                     Some(

@@ -106,7 +106,7 @@ Left out:
         serde_json::from_str(&run_cli(&agent, &["snapshot", "inspect", "-format=json", &file]).0).unwrap();
     assert_eq!(json["LeftOut"][0]["RestrictsAccess"], true);
 
-    let open = "- access control: these servers do not have acl.enabled = true";
+    let open = "- access control: these servers do not have acl { enabled = true }";
     let (_, errors, code) = run_cli(&agent, &["snapshot", "restore", &file]);
     assert!(code == 1 && errors.contains("nothing was restored") && errors.contains(open), "{errors}");
     assert_eq!(agent.request("GET", "/v1/kv/a", "").0, 404);

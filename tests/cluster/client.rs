@@ -24,7 +24,7 @@ fn root_page_describes_the_agent() {
         (&elm, "client agent elm", "disabled".into()),
     ] {
         let expected = format!(
-            "Consul Agent: lictor {version}, {kind} in datacenter dc1\nHTTP API: /v1/\nDNS: {dns}\nWeb UI: disabled; enable it with ui_config.enabled\n"
+            "Consul Agent: lictor {version}, {kind} in datacenter dc1\nHTTP API: /v1/\nDNS: {dns}\nWeb UI: disabled; enable it with ui_config {{ enabled = true }}\n"
         );
         assert_eq!(agent.request("GET", "/", ""), (200, expected));
     }

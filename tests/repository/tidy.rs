@@ -22,6 +22,22 @@ fn files_start_with_module_documentation() {
     assert!(missing.is_empty(), "these files do not start with `//! `: {}", missing.join(", "));
 }
 
+/// The parser rejects `lictor.dns.spread = true`, so a message must show the nested form.
+#[test]
+fn messages_advise_no_key_with_dots() {
+    let reference = fs::read_to_string("src/config/keys.txt").unwrap();
+    let keys = reference.lines().filter_map(|line| Some(line.split_once(" | ")?.0));
+    let dotted = Vec::from_iter(keys.filter(|key| key.contains('.')).map(|key| format!("{key} = ")));
+    let is_advised = |line: &str| {
+        let mut texts = line.split('"').skip(1).step_by(2).filter(|text| text.contains(" = "));
+        texts.any(|text| dotted.iter().any(|key| text.contains(key)))
+    };
+    assert!(is_advised(r#"warn("set lictor.dns.spread = true")"#));
+    for (file, text) in sources("src") {
+        assert_eq!(text.lines().find(|line| is_advised(line)), None, "{}", file.display());
+    }
+}
+
 /// Otherwise `lictor status` stays green while the loop fails. Duties of the leader report through `Term`.
 #[test]
 fn loops_that_retry_report_to_the_supervisor() {

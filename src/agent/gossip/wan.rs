@@ -293,7 +293,7 @@ impl Wan {
                 if agent_tls.accepts_plain() {
                     tracing::warn!(
                         port = self.identity.server_port,
-                        "connected to another datacenter without requiring TLS: every host that reaches this port can write to the catalog, so the connection between the datacenters must be private; to require TLS, set verify_incoming in tls.internal_rpc"
+                        "connected to another datacenter without requiring TLS: every host that reaches this port can write to the catalog, so the connection between the datacenters must be private; to require TLS, set tls {{ internal_rpc {{ verify_incoming = true }} }}"
                     );
                 }
             }

@@ -353,7 +353,8 @@ impl<'a> Fields<'a> {
     /// Reports every key that no reader requested, with the most similar known key of this block.
     pub fn finish(self) {
         for (key, value) in self.rest() {
-            self.diagnostics.error(value.location.clone(), unknown_key(&self.path, key, &self.known));
+            self.diagnostics
+                .error(value.location.clone(), unknown_key(&self.path, (key, value), &self.known));
         }
     }
 

@@ -188,8 +188,7 @@ fn is_uuid(text: &str) -> bool {
 /// Warns about settings that have no effect while access control is disabled.
 fn warn_of_disabled(top: &Fields, settings: &AclSettings) {
     if settings.default_policy == DefaultPolicy::Deny {
-        let text =
-            "access control is disabled, so its default policy deny has no effect; set acl.enabled = true";
+        let text = "access control is disabled, so its default policy deny has no effect; set acl { enabled = true }";
         top.warn("acl", text);
     }
 }

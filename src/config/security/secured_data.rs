@@ -12,9 +12,9 @@ pub const UNPROTECTED_KEY: &str = "lictor.invited";
 /// Reports an error if an invited agent has used the data directory, and access control or TLS is off now.
 pub fn check(top: &Fields, config: &Config) {
     let missing = if config.agent.acls.is_none() {
-        "acl.enabled"
+        "acl { enabled = true }"
     } else if config.server && !config.agent.reloadable.tls.internal_rpc.verify_incoming {
-        "tls.internal_rpc.verify_incoming"
+        "tls { internal_rpc { verify_incoming = true } }"
     } else {
         return;
     };
@@ -25,7 +25,7 @@ pub fn check(top: &Fields, config: &Config) {
         return warn_of_ignored(top.diagnostics, UNPROTECTED_KEY, top.location_of("data_dir"));
     }
     let text = format!(
-        "`lictor init` has secured the data in {}, but this configuration lacks {missing} = true; restore the lictor.hcl that it wrote, or serve the data without that protection with -ignore-security-key={UNPROTECTED_KEY}",
+        "`lictor init` has secured the data in {}, but this configuration lacks {missing}; restore the lictor.hcl that it wrote, or serve the data without that protection with -ignore-security-key={UNPROTECTED_KEY}",
         data_dir.display()
     );
     top.error("data_dir", text);

@@ -195,7 +195,8 @@ impl Destination<'_> {
     /// Adds what has no effect on these servers. `datacenter` is that of the snapshot.
     fn check(&self, datacenter: &Text, has_acls: bool, has_mesh: bool, omissions: &mut Omissions) {
         if has_acls && !self.has_acls {
-            let reason = "these servers do not have acl.enabled = true, so every client may do everything";
+            let reason =
+                "these servers do not have acl { enabled = true }, so every client may do everything";
             omissions.add(Loss::Access, "access control", reason);
         }
         if !datacenter.is_empty() && datacenter != self.datacenter {

@@ -33,7 +33,7 @@ struct Addresses {
 
 const DNAME: u16 = 39;
 const IS_SPREAD: &str = "the resolver of this host gets the first of these addresses, and only those others that glibc would not sort before it";
-const HAS_FAVORITE: &str = "glibc sorts these addresses, so all programs of this host would use the same instance; to spread them, set lictor.dns.spread = true, or lictor-spread for this service";
+const HAS_FAVORITE: &str = "glibc sorts these addresses, so all programs of this host would use the same instance; to spread them, set lictor { dns { spread = true } }, or lictor-spread for this service";
 const NEEDS_PORT: &str = "glibc sorts these addresses, so all programs of this host would use the same instance; lictor.dns.spread changes that only if the resolver of this host asks lictor.dns.host_port";
 
 /// Leaves out the addresses that would overtake the first one, if the settings or the catalog ask for that.

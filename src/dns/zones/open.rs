@@ -87,7 +87,7 @@ fn without_origin(path: &Path, parse: &mut dyn FnMut(Option<Vec<u8>>) -> Records
         Some(shown) => parse(Some(shown.clone())).build(),
         None => {
             let text = format!(
-                "the origin {} is taken from the name of the file; if it is wrong, set lictor.dns.zone_files = {{ \"ORIGIN\" = {path:?} }}, or add $ORIGIN to the file",
+                "the origin {} is taken from the name of the file; if it is wrong, set lictor {{ dns {{ zone_files = {{ \"ORIGIN\" = {path:?} }} }} }}, or add $ORIGIN to the file",
                 display_name(&zone)
             );
             let mut read = first.build();

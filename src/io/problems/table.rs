@@ -430,7 +430,7 @@ table! {
             "correct connect.ca_config of the servers";
         MeshNotJoined = "mesh_not_joined",
             "this datacenter has not joined the service mesh, so its services get no certificates",
-            "test the connection to the primary datacenter and the rights of acl.tokens.replication, or set connect.enabled = false";
+            "test the connection to the primary datacenter and the rights of acl.tokens.replication, or set connect { enabled = false }";
         LeaderWritesFail = "leader_writes_fail",
             "the leader cannot write its own changes, such as failed members or expired sessions",
             "look at the disks and the load of the servers";
@@ -513,7 +513,7 @@ table! {
             "replace these settings, and remove the flag";
         RpcWithoutTls = "rpc_without_tls",
             "the port of this server accepts other hosts without TLS, so they can change the catalog",
-            "set verify_incoming in tls.internal_rpc";
+            "set tls { internal_rpc { verify_incoming = true } }";
     }
 
     /// A client [without a token](status.md#clients-without-a-token) keeps getting empty lists. Only its own agent has this note.
@@ -546,6 +546,6 @@ table! {
             "run `sudo lictor reload`";
         WeightsIgnored = "weights_ignored",
             "the catalog has weights or `Near`, but programs of this host may ignore them, because glibc sorts addresses",
-            "set lictor.dns.host_port as docs/dns.md describes, or lictor.dns.spread = false";
+            "set lictor.dns.host_port as docs/dns.md describes, or lictor { dns { spread = false } }";
     }
 }

@@ -450,7 +450,7 @@ fn describe(api: &Api) -> String {
         addrs => format!("{} (domain {})", addrs.join(", "), about.dns_domain),
     };
     format!(
-        "Consul Agent: lictor {}, {kind} {} in datacenter {}\nHTTP API: /v1/\nDNS: {dns}\nWeb UI: disabled; enable it with ui_config.enabled\n",
+        "Consul Agent: lictor {}, {kind} {} in datacenter {}\nHTTP API: /v1/\nDNS: {dns}\nWeb UI: disabled; enable it with ui_config {{ enabled = true }}\n",
         env!("CARGO_PKG_VERSION"),
         own.node_name,
         own.datacenter,

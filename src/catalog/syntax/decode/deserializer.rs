@@ -367,7 +367,7 @@ impl<'a> Node<'a> {
         let name = join(&self.path(true), key);
         self.fail(
             value,
-            invalid_key(&if self.decoder.is_weak { format!("{name:?}") } else { name }, key, known),
+            invalid_key(&if self.decoder.is_weak { format!("{name:?}") } else { name }, (key, value), known),
         )
     }
 
@@ -574,13 +574,35 @@ impl From<Error> for Malformed {
 }
 
 /// Returns the error for an unknown key in the block with this path, with the most similar known key.
-pub fn unknown_key(path: &str, key: &str, known: &[String]) -> String {
-    invalid_key(&join(path, key), key, known)
+pub fn unknown_key(path: &str, (key, value): (&str, &Value), known: &[String]) -> String {
+    invalid_key(&join(path, key), (key, value), known)
 }
 
-fn invalid_key(shown: &str, key: &str, known: &[String]) -> String {
+fn invalid_key(shown: &str, (key, value): Pair, known: &[String]) -> String {
+    if let Some((first, _)) = key.split_once('.')
+        && known.iter().any(|known| known.eq_ignore_ascii_case(first))
+    {
+        return format!("invalid config key {shown}; write it as {}", nested_form(key, value));
+    }
     let hint = nearest(key, known.iter().map(String::as_str)).map(|known| format!("; did you mean {known}?"));
     format!("invalid config key {shown}{}", hint.unwrap_or_default())
+}
+
+/// Writes a key with dots as nested blocks, in the syntax of its file. Texts are left out, because they may be secrets.
+fn nested_form(key: &str, value: &Value) -> String {
+    let shown = match value.kind {
+        Kind::Bool(flag) => flag.to_string(),
+        Kind::Int(number) => number.to_string(),
+        Kind::Text(_) => r#""...""#.into(),
+        Kind::List(_) => "[...]".into(),
+        Kind::Object(_) => "{ ... }".into(),
+        _ => "...".into(),
+    };
+    let end = " }".repeat(key.matches('.').count());
+    match value.location.file.ends_with(".json") {
+        true => format!(r#""{}": {shown}{end}"#, key.replace('.', r#"": { ""#)),
+        false => format!("{} = {shown}{end}", key.replace('.', " { ")),
+    }
 }
 
 fn join(path: &str, key: &str) -> String {
