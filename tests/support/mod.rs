@@ -20,6 +20,7 @@ pub mod grpc;
 pub mod host;
 mod http;
 pub mod jwt;
+mod kept_logs;
 pub mod kubernetes;
 pub mod load;
 mod process;
@@ -36,6 +37,6 @@ mod wait;
 pub mod xds;
 
 pub use self::{
-    address::*, agent::*, dns::*, envoy::*, example::*, finished::*, folder::*, http::*, process::*,
-    require::*, wait::*,
+    address::*, agent::*, dns::*, envoy::*, example::*, finished::*, folder::*, http::*, kept_logs::*,
+    process::*, require::*, wait::*,
 };

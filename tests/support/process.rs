@@ -18,6 +18,7 @@ use nix::{
 
 use super::{
     finished::Finished,
+    kept_logs::keep_log,
     wait::{DEADLINE, poll, wait_for},
 };
 
@@ -53,6 +54,7 @@ pub struct Process {
     readers: Vec<JoinHandle<()>>,
     /// File with the log, if the log is not read from a pipe.
     pub log_file: Option<PathBuf>,
+    is_agent: bool,
 }
 
 impl Process {
@@ -76,7 +78,8 @@ impl Process {
             }))
         };
         let readers = streams.into_iter().enumerate().filter_map(collect).collect();
-        Process { child, output, readers, log_file: None }
+        let is_agent = command.get_args().any(|word| word == "agent");
+        Process { child, output, readers, log_file: None, is_agent }
     }
 
     pub fn id(&self) -> u32 {
@@ -136,6 +139,9 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
+        if self.is_agent && thread::panicking() {
+            keep_log(&format!("the agent {}", self.id()), &self.log());
+        }
     }
 }
 
