@@ -10,6 +10,8 @@ pub enum Kind {
     Ssh,
     /// Like `Static`. cloud-init reads its user data only from the disk.
     CloudInit,
+    /// Like `Static`, with needrestart.
+    Needrestart,
     Resolved,
     ResolvedWithoutStub,
     Dhclient,
@@ -20,17 +22,15 @@ pub enum Kind {
     NetworkManagerWithDnsmasq,
 }
 
-/// No host waits for its network at boot, as with `allow-hotplug`. Units that a host does not need only cost time.
+/// As in a cloud image, a user may run sudo, and `/etc/hosts` lacks the name of the host.
 const ALL: &str = "
-cd etc/systemd/system
-for unit in systemd-networkd-wait-online.service NetworkManager-wait-online.service getty.target timers.target; do ln -sf /dev/null $unit; done
-cd ../../..
 echo 'nobody ALL=(ALL) NOPASSWD: ALL' >etc/sudoers.d/test
-echo \"127.0.0.1 localhost $(cat etc/hostname)\" >etc/hosts";
+echo '127.0.0.1 localhost' >etc/hosts";
 const NETWORKD: &str = "systemctl -q --root=. enable systemd-networkd
 printf '[Match]\\nName=eth0\\n[Network]\\n' >etc/systemd/network/eth0.network";
 const CLOUD_INIT: &str = "printf 'datasource_list: [NoCloud]\\nnetwork: {config: disabled}\\ngrowpart: {mode: false}\\nresize_rootfs: false\\nlocale: false\\n' >etc/cloud/cloud.cfg.d/99.cfg";
 const DHCP: &str = "echo DHCP=ipv4 >>etc/systemd/network/eth0.network";
+/// The drop-in stands in for Debian's `allow-hotplug`, which needs udev.
 const IFUPDOWN: &str = "printf 'auto eth0\\niface eth0 inet dhcp\\n' >etc/network/interfaces
 echo 'retry 2; backoff-cutoff 2; initial-interval 1; reboot 2;' >>etc/dhcp/dhclient.conf
 mkdir etc/systemd/system/networking.service.d
@@ -43,6 +43,7 @@ impl Kind {
         match self {
             Kind::Static => None,
             Kind::Ssh => Some("ssh"),
+            Kind::Needrestart => Some("needrestart"),
             Kind::CloudInit => Some("cloud-init"),
             Kind::Dnsmasq => Some("dnsmasq"),
             Kind::Resolved | Kind::ResolvedWithoutStub => Some("resolved"),
@@ -57,7 +58,7 @@ impl Kind {
     /// Returns the command that renews the lease. dhclient has none, and does that every 5 s.
     pub fn renewal(self) -> &'static str {
         match self {
-            Kind::Static | Kind::Dnsmasq | Kind::Ssh | Kind::CloudInit => "true",
+            Kind::Static | Kind::Dnsmasq | Kind::Ssh | Kind::CloudInit | Kind::Needrestart => "true",
             Kind::Dhclient | Kind::Resolvconf | Kind::Openresolv => "true",
             Kind::Resolved | Kind::ResolvedWithoutStub => "networkctl reconfigure eth0",
             Kind::Dhcpcd => "dhcpcd -n eth0",
@@ -69,7 +70,7 @@ impl Kind {
     pub fn setup(self, number: u8) -> String {
         let own = match self {
             Kind::CloudInit => return format!("{}\n{CLOUD_INIT}", Kind::Static.setup(number)),
-            Kind::Static | Kind::Dnsmasq | Kind::Ssh => format!(
+            Kind::Static | Kind::Dnsmasq | Kind::Ssh | Kind::Needrestart => format!(
                 "{NETWORKD}\necho Address=10.98.0.{number}/24 >>etc/systemd/network/eth0.network
                  echo nameserver 10.98.0.254 >etc/resolv.conf"
             ),

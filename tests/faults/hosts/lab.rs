@@ -12,7 +12,7 @@ use std::{
 use super::{kind::Kind, packages};
 use crate::{
     network::{Network, shell},
-    support::{Finished, Folder, Process, has, installed, piped, run, run_with_input, wait_for},
+    support::{Finished, Folder, Process, has, installed, keep_log, piped, run, run_with_input, wait_for},
 };
 
 /// The hosts of one test.
@@ -32,6 +32,8 @@ pub struct Host<'a> {
     pub kind: Kind,
     /// Its hardware address ends with this number, and so does its first lease.
     pub number: u8,
+    /// Whether its systemd has CAP_NET_ADMIN from the next boot on. The commands of a test always have it.
+    pub may_change_network: bool,
     container: Option<Process>,
 }
 
@@ -44,7 +46,7 @@ for tree in $TREES; do
     echo $$ >"$tree/$GROUP/cgroup.procs"
 done
 exec systemd-nspawn -q -b -D "$ROOT" -M "$NAME" --register=no --keep-unit --network-namespace-path="/run/netns/$NETNS" \
-    --capability=CAP_NET_ADMIN --resolv-conf=off --timezone=off --link-journal=no --console=read-only --bind-ro="$PACKAGES:/packages""#;
+    "$CAPABILITY=CAP_NET_ADMIN" --resolv-conf=off --timezone=off --link-journal=no --console=read-only --bind-ro="$PACKAGES:/packages""#;
 
 impl Lab {
     /// Runs a test in namespaces of its own, unless something is missing for that.
@@ -133,7 +135,7 @@ impl Lab {
     }
 
     fn connect(&self, name: &'static str, kind: Kind, number: u8) -> Host<'_> {
-        let host = Host { lab: self, name, kind, number, container: None };
+        let host = Host { lab: self, name, kind, number, may_change_network: true, container: None };
         fs::create_dir(host.folder()).unwrap();
         // dhcpcd needs that setting, and a container cannot change it.
         shell(&format!(
@@ -153,8 +155,17 @@ impl Host<'_> {
         command.args(["--pdeathsig", "KILL", "sh", "-ec", BOOT]).env("TREES", cgroup_trees().join(" "));
         command.env("GROUP", self.cgroup()).env("ROOT", self.root()).env("NAME", self.name);
         command.env("NETNS", format!("host{}", self.number)).env("PACKAGES", packages::folder());
+        command.env("CAPABILITY", if self.may_change_network { "--capability" } else { "--drop-capability" });
         command.env("WEIGHT", self.lab.cpu_weight.to_string());
         self.container = Some(Process::start(&mut command));
+    }
+
+    /// Boots with the cable pulled. This ends the two minutes for which the host's own units would wait for the network.
+    pub fn boot_without_link(&mut self) {
+        self.set_link(false);
+        self.boot();
+        self.wait_for("systemctl is-active network.target", "");
+        self.sh("systemctl stop 'systemd-networkd-wait-online.*' 'NetworkManager-wait-online.*'").success();
     }
 
     /// Shuts the host down in order.
@@ -226,9 +237,10 @@ impl Host<'_> {
         wait_for(&format!("{expected:?} from `{line}` at {} ({:?})", self.name, self.kind), is_found, state);
     }
 
-    /// Returns the last lines of the journal, or nothing if the host is off.
+    /// Returns the journal of all boots, even while the host is off.
     pub fn journal(&self) -> String {
-        self.systemd().map(|_| self.sh("journalctl -n 300 -o short-unix").text()).unwrap_or_default()
+        let directory = self.root().join("var/log/journal");
+        run(piped("journalctl").args(["-o", "short-unix", "-D"]).arg(directory)).text()
     }
 
     fn command(&self, words: &[&str]) -> Command {
@@ -283,6 +295,9 @@ impl Host<'_> {
 
 impl Drop for Host<'_> {
     fn drop(&mut self) {
+        if thread::panicking() {
+            keep_log(self.name, &self.journal());
+        }
         // All processes of the host end with its first one.
         if let Some(process) = self.systemd() {
             run(piped("kill").args(["-KILL", &process]));

@@ -1,6 +1,6 @@
 //! Mistakes that only a host with systemd shows, and what lictor says about them.
 
-use super::{PACKAGE, assert_fails, boot, invite, kind::Kind, lab::Lab};
+use super::{assert_fails, lab::Lab, server_and_client};
 use crate::network::shell;
 
 /// Each check needs another part of `programs.conf`. Only `drain` passes without it, although its flag is set.
@@ -21,12 +21,8 @@ const SANDBOX: &str = "the sandbox of lictor.service";
 fn mistakes_about_the_unit_get_their_cause_and_their_remedy() {
     Lab::run(|lab| {
         let _name_server = lab.name_server("10.98.0.254", "192.0.2.9");
-        let mut hosts = [lab.add("oak", Kind::Static, 1), lab.add("ash", Kind::Resolved, 2)];
-        lab.offer("10.98.0.254", &[(2, 2)]);
-        boot(&mut hosts);
+        let hosts = server_and_client(lab);
         let [oak, ash] = &hosts;
-        oak.sh(&format!("{PACKAGE}; lictor init")).success();
-        ash.type_line(&format!("sudo {PACKAGE} </dev/null; sudo lictor init -"), &invite(oak, "")).success();
 
         // `init` reports each kind of repair, and nothing else.
         for damage in
@@ -48,7 +44,8 @@ fn mistakes_about_the_unit_get_their_cause_and_their_remedy() {
         assert_fails(&ash.sh("lictor validate"), &["the agent will not start", "DNSStubListener=no"]);
         assert_fails(&ash.sh("systemctl restart lictor"), &[]);
         ash.wait_for("lictor status | grep 'lictor.service cannot start'", "0.0.0.0:53");
-        ash.sh("echo 'service {' >/etc/lictor.d/all.hcl").success();
+        ash.sh("rm /etc/lictor.d/keys/known/last-config.json; echo 'service {' >/etc/lictor.d/all.hcl")
+            .success();
         ash.wait_for("lictor status || test $? = 1", "lictor.service cannot start: /etc/lictor.d/all.hcl");
         ash.sh("rm /etc/lictor.d/all.hcl").success();
 

@@ -3,6 +3,8 @@
 mod kind;
 mod lab;
 mod mistakes;
+mod neighbours;
+mod no_harm;
 mod packages;
 mod resolver;
 mod routine;
@@ -24,6 +26,50 @@ const FIRST_NAME_SERVER: &str = "10.98.0.253";
 const SECOND_NAME_SERVER: &str = "10.98.0.252";
 /// Prints the link and the text of `resolv.conf`.
 const RESOLV_CONF: &str = "readlink /etc/resolv.conf || true; cat /etc/resolv.conf";
+
+/// Prints what programs learn about their host: its name, its first addresses, its routes, and the order of its boot.
+const OWN_VIEW: &str = "hostname; hostname -f || true
+    for flag in -i -I; do hostname $flag | cut -d' ' -f1; done
+    for family in ahosts ahostsv4 hosts; do getent $family $(hostname) | head -n 1; done
+    ip route; ip -6 route; ip route get 192.0.2.1 || true
+    for target in sysinit sockets basic network network-online; do
+        systemctl show --value -p After $target.target | xargs -n 1 | grep -v ^lictor | sort | xargs echo $target
+    done";
+
+/// Saves [`OWN_VIEW`] for [`wait_for_own_view`].
+fn save_own_view(host: &Host) {
+    host.wait_for("! ip address | grep tentative", "");
+    host.sh(&format!("({OWN_VIEW}) >/root/view")).success();
+}
+
+#[track_caller]
+fn wait_for_own_view(host: &Host) {
+    host.wait_for(&format!("({OWN_VIEW}) | diff /root/view -"), "");
+}
+
+/// Does what `systemctl edit` does.
+fn add_drop_in(host: &Host, service: &str, text: &str) {
+    let folder = format!("/etc/systemd/system/{service}.service.d");
+    host.sh(&format!("mkdir -p {folder}; echo '{text}' >{folder}/override.conf; systemctl daemon-reload"))
+        .success();
+}
+
+/// Boots the only server `oak` and the client agent `ash`, and sets both up from the package. The name server must run.
+fn server_and_client(lab: &Lab) -> [Host<'_>; 2] {
+    let mut hosts = [lab.add("oak", Kind::Static, 1), lab.add("ash", Kind::Resolved, 2)];
+    lab.offer("10.98.0.254", &[(2, 2)]);
+    boot(&mut hosts);
+    let [oak, ash] = &hosts;
+    oak.sh(&format!("{PACKAGE}; lictor init")).success();
+    ash.type_line(&format!("sudo {PACKAGE} </dev/null; sudo lictor init -"), &invite(oak, "")).success();
+    hosts
+}
+
+/// Returns the start of a command that sends a request with the administrator's token. A path after `/v1/` must follow.
+fn api(first_server: &Host) -> String {
+    let token = first_server.sh("cat /etc/lictor.d/keys/admin.token").success();
+    format!("curl -sSf -H X-Consul-Token:{} 127.0.0.1:8500/v1", token.trim())
+}
 
 /// Boots hosts, and waits until they resolve names.
 fn boot(hosts: &mut [Host]) {
@@ -110,12 +156,14 @@ fn every_kind_of_host_keeps_working_after_init() {
             host.sh(if host.number % 2 == 0 { BARE } else { PACKAGE }).success();
             host.sh("ip link add docker0 type bridge; ip addr add 172.17.0.1/16 dev docker0; ip link set docker0 up").success();
             host.sh(&format!("({RESOLV_CONF}) >/root/before")).success();
+            save_own_view(host);
         });
         hosts[3].sh(WEB).success();
 
         let invitations = follow_the_manual(&hosts);
         on_all(&hosts[6..], |host| drop(host.type_line("sudo lictor init -", &invitations[1]).success()));
         wait_until_well(&hosts, 4, "192.0.2.1");
+        on_all(&hosts, wait_for_own_view);
         hosts[4].wait_for("getent hosts consul.service.dc2.consul", "10.98.0.6");
         assert_fails(&hosts[0].type_line("cat /etc/lictor.d/secrets.hcl", ""), &["Permission denied"]);
         assert_fails(&hosts[3].type_line("sudo lictor init -", &invitations[0]), &["set up already"]);
@@ -136,14 +184,12 @@ fn every_kind_of_host_keeps_working_after_init() {
 
         // All hosts boot before their switch.
         on_all(&mut hosts, |host| host.power_off());
-        for host in &mut hosts {
-            host.set_link(false);
-            host.boot();
-        }
+        hosts.iter_mut().for_each(Host::boot_without_link);
         on_all(&hosts, |host| host.wait_for("systemctl show -p StatusText lictor", "waits for an address"));
         assert_fails(&hosts[0].type_line("sudo lictor status", ""), &["agent_waits", "eth0 has no address"]);
         hosts.iter().for_each(|host| host.set_link(true));
         wait_until_well(&hosts, 104, "192.0.2.2");
+        on_all(&hosts, |host| assert!(!host.journal().contains("ordering cycle"), "{}", host.name));
 
         // A reset leaves the file as its owner writes it.
         renew(lab, &hosts, FIRST_NAME_SERVER, &leases);
@@ -248,7 +294,7 @@ fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
                 }
             }
         }
-        oak.wait_for("lictor status", "lictor 0.3.0 on all agents");
+        oak.wait_for("lictor status", "lictor 0.4.0 on all agents");
         renew(lab, &hosts, SECOND_NAME_SERVER, &leases);
         drop(first_server);
         wait_until_well(&hosts, 2, "192.0.2.2");

@@ -4,12 +4,13 @@ use std::{fs, path::Path, process::Command, sync::Once};
 
 use crate::support::{
     ARCHITECTURE, Folder, LICTOR, first_released_program, release_file, release_name, released_program,
-    repository, run,
+    repository, run, second_released_program,
 };
 
 const FOLDER: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/hosts");
 const RELEASED_COMMIT: &str = "4276c13d";
-const PREVIOUS_COMMIT: &str = "818bc475";
+const SECOND_COMMIT: &str = "818bc475";
+const PREVIOUS_COMMIT: &str = "56f880c4";
 
 /// Returns the folder with `lictor` and `lictor.deb`. The package also has the name that the manual uses.
 pub fn folder() -> &'static Path {
@@ -37,7 +38,12 @@ pub fn add_released() -> bool {
     true
 }
 
-/// Adds 0.2.0 as `previous.deb`. Returns `false` if its program is missing.
+/// Adds 0.2.0 as `second.deb`, for one test. Returns `false` if its program is missing.
+pub fn add_second() -> bool {
+    second_released_program().inspect(|program| build_commit(SECOND_COMMIT, program, "second")).is_some()
+}
+
+/// Adds 0.3.0 as `previous.deb`. Returns `false` if its program is missing.
 pub fn add_previous() -> bool {
     static IS_BUILT: Once = Once::new();
     let Some(program) = released_program() else { return false };
@@ -47,7 +53,7 @@ pub fn add_previous() -> bool {
 
 fn build_commit(commit: &str, program: &Path, name: &str) {
     let source = Folder::new();
-    let script = r#"git archive "$1" packaging examples Cargo.toml LICENSE-MIT | tar -x -C "$2""#;
+    let script = r#"git archive "$1" packaging examples docs '*.md' Cargo.toml LICENSE-MIT | tar -x -C "$2""#;
     run(Command::new("sh").args(["-ec", script, "sh", commit]).arg(&source).current_dir(repository()))
         .success();
     fs::copy(source.join("examples/systemd/lictor.service"), folder().join(format!("{name}.service")))

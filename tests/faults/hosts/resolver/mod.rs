@@ -160,7 +160,9 @@ fn outside_names_stay_as_they_were_and_weights_reach_the_programs() {
             }
         });
         assert_eq!(["equal.service", "kept.service"].map(|name| share(oak, name, "10.98.0.16")), [100; 2]);
-        assert!(hosts[3].sh("lictor explain equal").success().contains("set lictor.dns.spread = true"));
+        let paste = "lictor explain equal | grep -o 'lictor {.*}' >/etc/lictor.d/more.hcl; lictor reload";
+        hosts[3].sh(paste).success();
+        assert!(share(&hosts[3], "equal.service", "10.98.0.16") <= 85);
 
         // More lookups wait for a dead domain than the agent allows for one client.
         oak.sh("for n in $(seq 300); do getent ahostsv4 dead.$n.corp. >/dev/null 2>&1 & sleep 0.01; getent ahostsv4 good.$n.corp.; done").success();
@@ -223,6 +225,7 @@ fn init_and_status_test_the_way_that_programs_take() {
                 &format!("nsenter --net=/run/netns/box unshare -m sh -ec '{lookups}'"),
                 "192.0.2.9",
             );
+            host.sh("! getent ahosts $(hostname) | grep 169.254").success();
             host.sh("lictor dns install -containers -undo; getent hosts oak.node.consul").success();
             assert_eq!(host.sh("xargs </etc/docker/daemon.json").success(), "{ debug: true }\n");
         });

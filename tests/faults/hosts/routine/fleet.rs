@@ -1,7 +1,7 @@
 //! Three servers and two client agents under steady requests. Each host has an instance of `web`, a client of that service,
 //! and the only instance of a service with its own name and 30 checks.
 
-use std::{fs, process::Command, sync::Once, thread, time::SystemTime};
+use std::{fs, process::Command, sync::Once, time::SystemTime};
 
 use serde_json::{Value, json};
 
@@ -26,6 +26,8 @@ pub struct Fleet<'a> {
 pub enum Product {
     Current,
     Release,
+    /// 0.2.0.
+    SecondRelease,
     Consul,
 }
 
@@ -55,7 +57,7 @@ const NAME_SERVER: &str = "10.98.0.254";
 const UNITS: &str = r#"
 unit() { printf '[Unit]\n%b\n[Service]\nExecStart=/packages/guest %b\n[Install]\nWantedBy=multi-user.target\n' "$2" "$3" >/etc/systemd/system/$1.service; }
 unit web After=network.target serve
-unit client@ 'After=network-online.target nss-lookup.target' 'request %i 1000000\nStandardOutput=append:/var/log/requests'
+unit client@ After=network-online.target 'request %i 1000000\nStandardOutput=append:/var/log/requests'
 unit early 'Wants=network-online.target\nAfter=network-online.target' 'request web 1\nStandardOutput=truncate:/run/early'
 systemctl enable --now web"#;
 const CONSUL_UNIT: &str = "[Unit]
@@ -77,6 +79,7 @@ impl<'a> Fleet<'a> {
         match product {
             Product::Current => set_up_lictor(&fleet.hosts, "lictor"),
             Product::Release => set_up_lictor(&fleet.hosts, "previous"),
+            Product::SecondRelease => set_up_lictor(&fleet.hosts, "second"),
             Product::Consul => on_all(&fleet.hosts, set_up_consul),
         }
         fleet.token = fleet.hosts[0].sh("cat /etc/lictor.d/keys/admin.token").stdout.trim().into();
@@ -132,11 +135,13 @@ impl<'a> Fleet<'a> {
     pub fn boot(&mut self, at: usize, has_late_link: bool) -> String {
         let has_tried = format!("journalctl -q -b -u {} | grep -i address", self.unit());
         let host = &mut self.hosts[at];
-        host.set_link(!has_late_link);
-        host.boot();
         if has_late_link {
+            host.boot_without_link();
             host.wait_for(&has_tried, "");
             host.set_link(true);
+        } else {
+            host.set_link(true);
+            host.boot();
         }
         host.wait_for("cat /run/early", "\n");
         if self.product == Product::Consul {
@@ -216,14 +221,6 @@ impl<'a> Fleet<'a> {
 
     fn curl(&self, rest: &str) -> String {
         format!("curl -s -H 'X-Consul-Token: {}' 127.0.0.1:8500/v1/{rest}", self.token)
-    }
-}
-
-impl Drop for Fleet<'_> {
-    fn drop(&mut self) {
-        for host in self.hosts.iter().filter(|_| thread::panicking()) {
-            println!("{}", host.journal());
-        }
     }
 }
 

@@ -7,11 +7,11 @@ mod playbook;
 use std::fs;
 
 use self::fleet::{Fleet, Product, SERVERS, now};
-use super::{BARE, assert_fails, boot, kind::Kind, lab::Lab, packages};
+use super::{BARE, add_drop_in, assert_fails, boot, kind::Kind, lab::Lab, packages};
 use crate::support::repository;
 
-/// A unit that stops only when the test lets it. The programs that it needs stop after it.
-const HOLDER: &str = "systemd-run -q -u holder -p After=lictor.service -p After=web.service -p Before=multi-user.target \
+/// A unit that stops only when the test lets it. The server on which its session depends stops after it.
+const HOLDER: &str = "systemd-run -q -u holder -p After=network-online.target -p After=web.service -p Before=multi-user.target \
     -p 'ExecStop=sh -c \"touch /run/stopping; until test -e /run/stopped; do sleep 0.1; done\"' sleep infinity";
 
 /// Returns the first block of this language after a heading of the manual.
@@ -33,17 +33,35 @@ fn upgrade_steps(heading: &str, skipped: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs .ci/build-release --older"]
+fn upgrade_from_0_2_0_loses_no_request_of_other_hosts() {
+    if !packages::add_second() {
+        return;
+    }
+    Lab::run_first(|lab| {
+        // The agent of 0.2.0 closes its sockets, so only the lookups of its own host may fail.
+        let fleet = Fleet::start(lab, Product::SecondRelease, Kind::Resolved);
+        for at in 0..fleet.hosts.len() {
+            let skipped = if at < SERVERS { "only on a client agent" } else { "only on a server" };
+            let losses = fleet.restart(at, &upgrade_steps("## From 0.2.0", skipped));
+            assert!(losses.elsewhere.is_empty() && !losses.has_lost_session, "host {at}: {losses:?}");
+        }
+    });
+}
+
+#[test]
 fn upgrades_crashes_and_reboots_of_all_hosts_lose_no_request() {
     if !packages::add_previous() {
         return;
     }
     Lab::run_first(|lab| {
-        // The agent of 0.2.0 closes its sockets, so only the lookups of its own host may fail.
         let mut fleet = Fleet::start(lab, Product::Release, Kind::Resolved);
         for at in 0..fleet.hosts.len() {
-            let skipped = if at < SERVERS { "only on a client agent" } else { "only on a server" };
-            let losses = fleet.restart(at, &upgrade_steps("## From 0.2.0", skipped));
-            assert!(losses.elsewhere.is_empty() && !losses.has_lost_session, "host {at}: {losses:?}");
+            let losses = fleet.restart(at, &upgrade_steps("## Upgrade", "once, on the first server"));
+            assert!(
+                losses.on_host.is_empty() && losses.elsewhere.is_empty() && !losses.has_lost_session,
+                "host {at}: {losses:?}"
+            );
         }
 
         // A crash may lose the query that the agent has read.
@@ -55,8 +73,8 @@ fn upgrades_crashes_and_reboots_of_all_hosts_lose_no_request() {
             );
         }
 
-        // The wait for the agent would end at once if that still waited for its link.
-        fleet.hosts[1].sh("systemctl show -p After lictor-wait-online | grep lictor-link").success();
+        // The lookup at boot must also work if the agent has to wait for its link.
+        add_drop_in(&fleet.hosts[1], "lictor-link", "[Service]\nExecStartPre=sleep 3");
 
         let start = now();
         for at in 0..fleet.hosts.len() {
@@ -121,7 +139,10 @@ fn sockets_stay_open_only_while_an_agent_will_answer() {
 
         for (mistake, repair) in [
             ("systemctl stop lictor", "true"),
-            ("echo '{' >/etc/lictor.d/more.hcl; ! systemctl restart lictor", "rm /etc/lictor.d/more.hcl"),
+            (
+                "rm /etc/lictor.d/keys/known/last-config.json; echo '{' >/etc/lictor.d/more.hcl; ! systemctl restart lictor",
+                "rm /etc/lictor.d/more.hcl",
+            ),
             ("chmod -x /usr/local/bin/lictor; ! systemctl restart lictor", "chmod +x /usr/local/bin/lictor"),
         ] {
             assert_ne!(oak.sh(sockets).success(), "");
