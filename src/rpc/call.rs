@@ -82,6 +82,8 @@ pub struct Client {
     target: Option<SocketAddr>,
     /// Whether calls go to the leader first, if `Servers::leader_route` allows it.
     prefers_leader: bool,
+    /// See [`Client::awaiting_restart`].
+    awaits_restart: bool,
 }
 
 struct Shared {
@@ -144,14 +146,25 @@ impl Client {
             tasks,
             counters,
         };
-        Client { shared: Arc::new(shared), target: None, prefers_leader: false }
+        Client { shared: Arc::new(shared), target: None, prefers_leader: false, awaits_restart: false }
     }
 
     /// Returns a client that sends each request once, to the server at this address. The requests are marked as
     /// forwarded, so that a server that is not the leader rejects them instead of forwarding them again. If a request
     /// fails, [`CallError::may_be_executed`] says whether it can be sent to another server.
     pub fn at(&self, address: SocketAddr) -> Client {
-        Client { shared: self.shared.clone(), target: Some(address), prefers_leader: false }
+        Client {
+            shared: self.shared.clone(),
+            target: Some(address),
+            prefers_leader: false,
+            awaits_restart: false,
+        }
+    }
+
+    /// Returns a client whose calls wait for a restarting server if no other one responds. The agent's own work must
+    /// not use it: that is repeated anyway, and heartbeats wait for its result.
+    pub fn awaiting_restart(self) -> Client {
+        Client { awaits_restart: true, ..self }
     }
 
     /// Sets the identity of this server, so that servers of another datacenter reject its requests. A client agent and a
@@ -457,14 +470,14 @@ impl Client {
         // The pings to the servers that this round has left as silent.
         let mut awaited_pongs: Vec<CancellationToken> = Vec::new();
         // Whether this round has missed a server that is restarting.
-        let mut awaits_restart = false;
+        let mut expects_return = false;
         // When a stopping server has first ended this call. A blocking query may have waited for long before that.
         let mut interrupted: Option<Instant> = None;
         loop {
             let now = Instant::now();
             let Some((address, connection)) = self.pick(&tried) else {
                 let was_only_slow = awaited_pongs.drain(..).any(|pong| pong.is_cancelled());
-                let may_recover = std::mem::take(&mut awaits_restart)
+                let may_recover = std::mem::take(&mut expects_return)
                     || was_only_slow
                     || matches!(last, CallError::NoLeader | CallError::NotSent | CallError::Broken(_));
                 let gives_up = self.target.is_some() || tried.is_empty() || !may_recover;
@@ -483,7 +496,7 @@ impl Client {
             let (dial_wait, check_wait) = self.waits(left, tried.len(), now);
             let error = match connection.connected(self.connector(), dial_wait, &self.shared.tasks).await {
                 Err(error) => {
-                    awaits_restart |= connection.is_expected_back();
+                    expects_return |= self.awaits_restart && connection.is_expected_back();
                     error.into()
                 }
                 Ok(mut sender) => {

@@ -48,6 +48,8 @@ pub struct DialError(String);
 const DIAL_WAIT: Duration = Duration::from_secs(5);
 /// Time for which a server is expected back after it has announced its stop. After it, calls fail without waiting.
 const RETURN_WAIT: Duration = Duration::from_secs(15);
+/// Time in which a stopping server closes its port. If TLS fails later, the server is running and rejects this agent.
+const CLOSE_TIME: Duration = Duration::from_millis(250);
 /// Time between two pings.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// The connection is closed if a ping gets no response in this time.
@@ -142,6 +144,10 @@ impl ServerConnection {
             return Err(error.clone());
         }
         let dialed = match timeout_at(deadline, self.dial(connector, tasks)).await {
+            Ok(Err(error @ (ConnectError::Tls(_) | ConnectError::Untrusted(_)))) => {
+                lock(&self.stop_noticed).take_if(|noticed| started >= *noticed + CLOSE_TIME);
+                Err(self.dial_error(connector, &error))
+            }
             Ok(dialed) => dialed.map_err(|error| self.dial_error(connector, &error)),
             Err(_) => Err(timed_out()),
         };

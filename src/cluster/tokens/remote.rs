@@ -127,13 +127,13 @@ impl RemoteTokens {
         let Some((datacenters, name)) = &self.settings.primary else {
             return match self.send_without_certificate(&request).await {
                 Some(response) => Ok(response),
-                None => self.settings.rpc.token(&request, TIME_LIMIT).await,
+                None => self.settings.rpc.clone().awaiting_restart().token(&request, TIME_LIMIT).await,
             };
         };
         let primary = datacenters.get(name).map_err(|_| CallError::NoServers)?;
         let attempt = |rpc: rpc::Client| -> Pending<_> {
             let request = request.clone();
-            Box::pin(async move { rpc.token(&request, TIME_LIMIT).await })
+            Box::pin(async move { rpc.awaiting_restart().token(&request, TIME_LIMIT).await })
         };
         primary.read(attempt).await
     }

@@ -273,7 +273,8 @@ async fn long_read_is_repeated_after_a_restart_of_the_only_server() {
     let client = Client::new(
         Settings { leader_wait: Duration::from_secs(4), ..Settings::default() },
         CancellationToken::new(),
-    );
+    )
+    .awaiting_restart();
     client.update(&[Address { name: "oak".into(), address }], 1);
     let has_stopped = AtomicBool::new(false);
     let request = || http_request("GET", if has_stopped.load(SeqCst) { "/rest" } else { "/waits" });

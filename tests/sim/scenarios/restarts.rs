@@ -22,6 +22,7 @@ scenarios![
     ephemeral_host_and_explicit_setting_leave_as_before,
     maint_waits_until_dns_shows_the_change,
     requests_of_both_datacenters_wait_for_the_restart_of_the_only_server,
+    heartbeats_and_registrations_do_not_wait_for_a_stopped_server,
     stopping_server_finishes_a_write_to_its_slow_disk,
     requests_wait_only_after_an_announcement_and_within_the_hold_timeout,
 ];
@@ -408,5 +409,20 @@ fn requests_wait_only_after_an_announcement_and_within_the_hold_timeout() {
         assert_eq!(write().0, 500);
         assert!(expected_millis.contains(&(now() - start)), "{} ms", now() - start);
         oak.restart();
+    }
+}
+
+fn heartbeats_and_registrations_do_not_wait_for_a_stopped_server() {
+    let [mut oak, ash, _fir] = server_and_clients();
+    ash.define(&json!({"name": "db", "check": {"ttl": "5s"}}));
+    let heartbeat = requester(&ash, &oak, "PUT", "agent/check/pass/service:db?");
+    heartbeat();
+    oak.stop();
+    for round in 0..40 {
+        let start = now();
+        ash.define(&json!({"name": format!("other-{round}")}));
+        assert_eq!(heartbeat().0, 200);
+        assert!(now() < start + 3000, "round {round} took {} ms", now() - start);
+        watch_name(&[&ash], DB, &[&ash], 1);
     }
 }

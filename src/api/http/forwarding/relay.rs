@@ -348,6 +348,7 @@ impl Relay {
 
     /// Makes one call. If that tries several servers, each gets only what is left of the wait.
     fn exchange(&self, rpc: rpc::Client, wait: Wait, body: rpc::Body, time_limit: Duration) -> Attempt<'_> {
+        let rpc = rpc.awaiting_restart();
         Box::pin(async move {
             let request = || forward::with_wait(&self.request, wait.replacement(Instant::now()));
             Ok(Reply::received(rpc.http_with(&request, body, self.is_read(), time_limit).await?))
