@@ -224,7 +224,7 @@ impl Shared {
             return place.into();
         }
         changed.truncate(NAMED_MAX);
-        format!("{place}, after a change of {}", changed.join(", "))
+        format!("after a change of {}: {place}", changed.join(", "))
     }
 
     async fn try_reload(&self, cause: Cause) -> Result<(), String> {

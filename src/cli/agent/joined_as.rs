@@ -17,7 +17,8 @@ struct JoinedAs {
 
 /// Name of the file in the data directory.
 const FILE: &str = "joined-as.json";
-const JOIN_AGAIN: &str = "Another one needs `lictor reset`, and then `lictor init` with a new invitation";
+const JOIN_AGAIN: &str =
+    "To change it safely, run `lictor reset`, and then `lictor init` with a new invitation";
 
 /// Stores the settings at the first start of an invited agent.
 pub fn remember(config: &Config) {
@@ -71,5 +72,15 @@ impl JoinedAs {
     fn read(config: &Config) -> Option<JoinedAs> {
         let data_dir = config.data_dir.as_ref().filter(|_| config.is_invited())?;
         serde_json::from_slice(&read_data(data_dir, FILE)?).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn stored_format_is_unchanged() {
+        let sample = std::fs::read_to_string("../../tests/formats/v10/joined-as.json").unwrap();
+        let read: super::JoinedAs = serde_json::from_str(&sample).unwrap();
+        assert_eq!(serde_json::to_string(&read).unwrap(), sample);
     }
 }

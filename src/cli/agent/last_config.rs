@@ -114,3 +114,13 @@ fn path_of_copy(flags: &Flags) -> Option<PathBuf> {
     let is_own = fs::symlink_metadata(&known).ok()?.uid() == geteuid().as_raw();
     (is_own && !is_in_data_dir(directory)).then(|| known.join(FILE))
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn stored_format_is_unchanged() {
+        let sample = std::fs::read_to_string("../../tests/formats/v10/last-config.json").unwrap();
+        let read: super::Stored = serde_json::from_str(&sample).unwrap();
+        assert_eq!(serde_json::to_string(&read).unwrap(), sample);
+    }
+}

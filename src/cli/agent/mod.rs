@@ -40,6 +40,7 @@ use lictor_consul::data_dir as consul_dir;
 use lictor_io::{
     file_watch::{FileStates, FileWatch},
     host::{Signal, Signals},
+    net::tls::Loaded,
     task::{block_on, spawn_blocking},
     telemetry::Monitor,
 };
@@ -347,6 +348,11 @@ fn config_reader(
     Box::new(move || {
         let config = load(&flags).map_err(|errors| errors.to_string())?;
         secrets_file::check_token(&config).map_err(|error| error.to_string())?;
+        if config.is_invited() {
+            // The running agent may not need each certificate, but a start with the stored copy does.
+            Loaded::load(&config.agent.reloadable.tls)
+                .map_err(|error| format!("Failed reloading tls configuration: {error}"))?;
+        }
         let ignored = &started.agent.ignored_security.keys;
         if let Some(key) = config.agent.ignored_security.keys.iter().find(|key| !ignored.contains(key))
             && config.agent.reloadable.tls != started.agent.reloadable.tls
@@ -362,6 +368,8 @@ fn config_reader(
             all.push(format!("this change needs a restart of the agent: {key}"));
         }
         warnings.send_replace(all);
+        // No later start may take over an edit that cuts this host off.
+        let texts = config.texts.clone().filter(|_| joined_as::warnings(&config).is_empty());
         let (fixed, reloadable) = (&started.agent.reloadable.dns, config.agent.reloadable);
         let dns = lictor_dns::Settings {
             domain: fixed.domain.clone(),
@@ -382,7 +390,7 @@ fn config_reader(
         let (level, watches) = (level.clone(), watches.clone());
         let flags = flags.clone();
         let apply = move || {
-            last_config::store(&flags, config.texts.as_ref());
+            last_config::store(&flags, texts.as_ref());
             watches.send_replace(config.watches);
             level.set(&config.log.level)
         };

@@ -407,7 +407,7 @@ fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bo
     }
     if let Origin::First { snapshot: Some(_), domain, .. } = &setup.origin {
         lines.push(format!(
-            "\nThis server has the domain {domain}. If your other hosts have another one, reset it, and restore with -domain."
+            "\nThis server has the domain {domain}. If your other hosts have another one, reset this server, and restore with -domain."
         ));
         lines.push(format!(
             "\nThe data is that of the snapshot. Copy your admin.token to {}, and then:",

@@ -411,11 +411,11 @@ table! {
             "this host was removed from its datacenter",
             "run `sudo lictor reset`, or in a container empty its data directory; to return, it then needs a new invitation";
         ReloadFailed = "reload_failed",
-            "the last reload has failed, so the agent runs with its former configuration, and no later edit is in force",
-            "`sudo lictor reload` shows the error; correct it, and reload again. Until then, only an agent from `lictor init` can restart";
+            "the last reload has failed, or the files were invalid at the start, so the agent runs with its former configuration, and no later edit is in force",
+            "`sudo lictor reload` shows the error; correct it, and reload again. An agent that was set up by hand cannot start until then";
         HttpLimitReached = "http_limit_reached",
             "the HTTP API has reached a limit of connections, and refuses requests",
-            "find the program with `sudo ss -tnp`, and let it open fewer; limits.http_max_conns_per_client and LimitNOFILE can be raised";
+            "find the program with `sudo ss -tnp`, and let it open fewer, or raise the named limit; only the total limit is fixed";
         AuditLinesMissing = "audit_lines_missing",
             "lines are missing in the audit log",
             "its lines with the event \"missing\" say when";

@@ -138,6 +138,7 @@ fn domain_of_the_first_server_reaches_all_hosts_and_edits_get_a_warning() {
                 "{edit}: {finished:?}"
             );
         }
+        assert!(!ash.folder.join(COPY).exists(), "{edit}");
     }
     ash.folder.write("more.hcl", "alt_domain = \"other\"");
     assert_eq!(ash.run(&["validate"]).stderr, "");

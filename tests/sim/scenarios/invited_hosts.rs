@@ -400,7 +400,7 @@ fn failed_reload_is_a_problem_until_one_succeeds() {
 fn secured_data_is_not_served_without_protection() {
     let mut oak = Site::joined("oak", &[]);
     oak.folder.write("z.hcl", "tls { internal_rpc { verify_incoming = false } }");
-    assert!(oak.run(&["reload"]).stderr.contains("lacks tls.internal_rpc.verify_incoming"));
+    assert!(oak.run(&["reload"]).stderr.contains("lacks tls { internal_rpc { verify_incoming = true } }"));
     oak.folder.write("z.hcl", "");
     let data = oak.folder.join("data");
     let address = oak.address;
@@ -409,6 +409,10 @@ fn secured_data_is_not_served_without_protection() {
     oak.folder.write("lictor.hcl", &open);
     let flag = "-ignore-security-key=lictor.invited";
     assert!(oak.run(&["validate"]).stderr.contains(flag));
+    oak.restart();
+    oak.wait_for_problem(&["reload_failed", "lictor.hcl"]);
+    assert_eq!(oak.request("", "PUT", "/v1/kv/a", "").0, 403, "the last configuration protects the data");
+    std::fs::remove_file(oak.folder.join("keys/known/last-config.json")).unwrap();
     oak.start();
     assert_eq!(oak.agent.as_mut().unwrap().exit_code(), Some(1));
     assert!(oak.log().contains(flag), "{}", oak.log());
