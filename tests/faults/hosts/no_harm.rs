@@ -254,5 +254,12 @@ fn init_works_without_cap_net_admin_and_beside_an_own_rule_for_dnsmasq() {
             assert!(ash.sh(&format!("lictor explain {name}")).text().contains("REFUSED"), "{name}");
         }
         ash.sh("getent ahostsv4 db.service.corp.test; lictor status").success();
+
+        // Programs still need that dnsmasq while they stop.
+        ash.sh("echo 'for round in $(seq 20); do sleep 0.2; getent hosts oak.node.corp.test; done >/root/found' >/root/stop
+            systemd-run -q -p After=network-online.target -p Before=multi-user.target -p 'ExecStop=sh /root/stop' sleep infinity").success();
+        hosts[1].power_off();
+        let found = std::fs::read_to_string(hosts[1].root().join("root/found")).unwrap();
+        assert_eq!(found.matches("10.98.0.1").count(), 20);
     });
 }
