@@ -560,7 +560,7 @@ fn page_is_served_from_the_program_or_a_directory() {
         assert!(status == 404 && text.contains("ui_config { enabled = true }"), "{path}: {status} {text}");
     }
     let (status, text) = agent.request("GET", "/", "");
-    assert!(status == 200 && text.contains("ui_config.enabled"), "{status} {text}");
+    assert!(status == 200 && text.contains("ui_config { enabled = true }"), "{status} {text}");
 }
 
 #[test]

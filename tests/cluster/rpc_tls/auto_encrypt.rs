@@ -180,7 +180,7 @@ fn other_agents_get_no_certificate_and_no_response() {
     let unwanted = start_client(&other_server, "elm", &automatic(""));
     wait_for_response(&anonymous, 500, "tls: certificate required");
     wait_for_response(&impostor, 500, "*.DC1.consul");
-    wait_for_response(&unwanted, 500, "set auto_encrypt.allow_tls there");
+    wait_for_response(&unwanted, 500, "set auto_encrypt { allow_tls = true } there");
     let problems = unwanted.request("GET", "/v1/agent/metrics?format=prometheus", "").1;
     assert!(problems.contains(r#"lictor_problems{kind="certificate_not_renewed"} 1"#), "{problems}");
 }
