@@ -28,12 +28,14 @@ const SECOND_NAME_SERVER: &str = "10.98.0.252";
 const RESOLV_CONF: &str = "readlink /etc/resolv.conf || true; cat /etc/resolv.conf";
 
 /// Prints what programs learn about their host: its name, its first addresses, its routes, and the order of its boot.
+/// Disabled units take no part in that, but systemd lists them once another unit names them.
 const OWN_VIEW: &str = "hostname; hostname -f || true
     for flag in -i -I; do hostname $flag | cut -d' ' -f1; done
     for family in ahosts ahostsv4 hosts; do getent $family $(hostname) | head -n 1; done
     ip route; ip -6 route; ip route get 192.0.2.1 || true
+    disabled=$(echo none; systemctl list-unit-files --no-legend --state=disabled '*.service' | cut -d' ' -f1)
     for target in sysinit sockets basic network network-online; do
-        systemctl show --value -p After $target.target | xargs -n 1 | grep -v ^lictor | sort | xargs echo $target
+        systemctl show --value -p After $target.target | xargs -n 1 | grep -vF -e lictor -e \"$disabled\" | sort | xargs echo $target
     done";
 
 /// Saves [`OWN_VIEW`] for [`wait_for_own_view`].
