@@ -10,6 +10,8 @@ mod finished;
 mod folder;
 #[path = "../../tests/support/jwt.rs"]
 pub mod jwt;
+#[path = "../../tests/support/kept_logs.rs"]
+mod kept_logs;
 mod measure;
 #[path = "../../tests/support/process.rs"]
 mod process;
