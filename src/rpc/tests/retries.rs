@@ -324,14 +324,19 @@ async fn write_passes_the_blocking_queries_of_all_http_connections() {
     let running = Running::start(&memory, Limits::default());
     let client = client(&[running.address]);
     let mut queries = tokio::task::JoinSet::new();
-    for client in vec![client.clone(); QUERIES] {
+    for count in 1..=QUERIES {
+        let client = client.clone();
         queries.spawn(async move {
             client
-                .http(http_request("GET", "/waits"), Body::Whole(Bytes::new()), true, 4 * DEADLINE)
+                .http(http_request("GET", "/waits"), Body::Whole(Bytes::new()), true, 20 * DEADLINE)
                 .await
                 .is_ok()
         });
+        // Each batch has its own deadline, because all of them need several seconds of CPU time.
+        if count % 1024 == 0 {
+            wait_until("all queries wait", || memory.log.lock().unwrap().len() == count).await;
+        }
     }
-    wait_until("all queries wait", || memory.log.lock().unwrap().len() == QUERIES).await;
     client.propose(&register("web", ""), &Secret::default()).await.unwrap().unwrap();
+    assert_eq!(running.counters.accepted.get(), 1);
 }
