@@ -79,7 +79,7 @@ pub struct Config {
     pub auto_reload: bool,
     /// State of the configuration files before they were read.
     pub files: FileStates,
-    /// The content of these files. Only an invited agent keeps it.
+    /// The content of the configuration files. Only an invited agent keeps it.
     pub texts: Option<FileTexts>,
     pub log: Log,
     /// What to run when a part of the catalog or of the key-value store changes.

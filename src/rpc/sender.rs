@@ -57,7 +57,7 @@ impl Sender {
         matches!(self.http.poll_ready(&mut Context::from_waker(Waker::noop())), Poll::Ready(Err(_)))
     }
 
-    /// Returns whether the server has closed the connection in order, as it does before a restart.
+    /// Returns whether the server has closed the connection gracefully, as it does before a restart.
     pub fn is_stop_announced(&mut self) -> bool {
         let state = self.http.poll_ready(&mut Context::from_waker(Waker::noop()));
         matches!(state, Poll::Ready(Err(error)) if is_announced_stop(&error))

@@ -16,7 +16,7 @@ pub struct Settings {
     pub response_headers: Vec<(HeaderName, HeaderValue)>,
     /// Maximum number of open connections per client address.
     pub connections_per_address_max: usize,
-    /// Whether loopback addresses are exempt from that limit, because all programs of the host share them.
+    /// Whether loopback addresses are exempt from `connections_per_address_max`, because all local programs share them.
     pub exempts_loopback: bool,
     /// Whether the JSON of all responses is indented, as with `?pretty`.
     pub pretty: bool,

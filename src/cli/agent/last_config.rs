@@ -107,7 +107,7 @@ fn write(path: &Path, flags: &Flags, texts: &FileTexts) -> Result<(), String> {
 }
 
 /// Returns `None` unless the flags name a directory of `lictor init` whose copy belongs to this user. Otherwise the
-/// agent's user could make an agent of root run any program.
+/// agent's user could edit the copy, and so run any program when root starts an agent.
 fn path_of_copy(flags: &Flags) -> Option<PathBuf> {
     let directory = flags.paths.iter().map(Path::new).find(|path| path.join(HOST).exists())?;
     let known = directory.join(KNOWN);

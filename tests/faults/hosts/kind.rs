@@ -30,7 +30,7 @@ const NETWORKD: &str = "systemctl -q --root=. enable systemd-networkd
 printf '[Match]\\nName=eth0\\n[Network]\\n' >etc/systemd/network/eth0.network";
 const CLOUD_INIT: &str = "printf 'datasource_list: [NoCloud]\\nnetwork: {config: disabled}\\ngrowpart: {mode: false}\\nresize_rootfs: false\\nlocale: false\\n' >etc/cloud/cloud.cfg.d/99.cfg";
 const DHCP: &str = "echo DHCP=ipv4 >>etc/systemd/network/eth0.network";
-/// The drop-in stands in for Debian's `allow-hotplug`, which needs udev.
+/// The drop-in imitates Debian's `allow-hotplug`, which needs udev.
 const IFUPDOWN: &str = "printf 'auto eth0\\niface eth0 inet dhcp\\n' >etc/network/interfaces
 echo 'retry 2; backoff-cutoff 2; initial-interval 1; reboot 2;' >>etc/dhcp/dhclient.conf
 mkdir etc/systemd/system/networking.service.d

@@ -16,7 +16,7 @@ pub const RESOLVED_PATH: &str = "/etc/systemd/system/lictor-link.service.d/resol
 /// systemd-resolved and nss-myhostname answer the host's own name with the addresses of all links, and glibc puts a
 /// link-local one first. They leave out deprecated addresses, and list those with the scope `site` after global ones.
 pub fn unit(is_for_resolved: bool) -> Vec<Snippet> {
-    // systemd-resolved ignores a link that has no address which it would list.
+    // systemd-resolved ignores a link whose addresses are all deprecated or have the scope `link`.
     let listed = format!("ip address replace {DUMMY_ADDRESS}/32 scope site dev lictor");
     let listed = if is_for_resolved { &listed } else { "" };
     let commands = at_start_and_reload(&format!(

@@ -61,7 +61,7 @@ pub fn passing_targets(local: &Local, node: &str, own: &[IpAddr]) -> Targets {
         let Some((host, port)) = local.definition(id).and_then(|check| check.kind.tcp_target()) else {
             continue;
         };
-        // A name counts as its loopback address, because it does not prove that another one works.
+        // A host name may resolve to loopback, so its check does not prove that the published address works.
         if let Some(ip) = own_ips(&host, node, own).first() {
             targets.entry(fold(&check.service_id).into()).or_default().push((*ip, port).into());
         }
