@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
-use crate::secrets::Keeper;
+use crate::host::Keeper;
 use lictor_catalog::{Rotation, Secret, Text};
 use lictor_cluster::{Cluster, DatacenterError};
 use lictor_gossip::{Operation, Pool, PoolEnded};

@@ -2,38 +2,29 @@
 //!
 //! ```text
 //! lictor invite ─HTTP─> decide::invite ─> catalog, and an InvitationLine for the host
-//! lictor init ─client─> Admissions ─> decide::join ─> catalog
-//! agent ─certificate──> Admissions ─> decide::sign ─> authority
-//! agent ─standing─────> Admissions ─> decide::standing
-//! agent ─secrets──────> Admissions ─> decide::secrets
-//! ephemeral ─────────> Admissions ─> decide::join ─> catalog
-//! lictor remove ─HTTP─> decide::remove ─> catalog ─> removed_servers ─> client agents
+//! lictor init ─> host::join ────> Admissions ─> decide::join ─> catalog
+//! agent ─> host::certificate ───> Admissions ─> decide::sign ─> authority
+//! agent ─> host::fetch ─────────> Admissions ─> decide::secrets, decide::standing
+//! lictor remove, lictor reset ──> server::removal ─> catalog
 //! ```
 //!
-//! [`decide`] has the rules and does no I/O. `seed` and `first` create a new datacenter. The stored records are in
+//! [`decide`] has the rules of the servers and does no I/O. `seed` creates a new datacenter. The stored records are in
 //! `lictor-catalog`, and the messages are with the other requests between agents.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
-mod admit;
 pub mod authority;
-mod certificate;
-pub mod client;
 mod context;
 pub mod decide;
-mod ephemeral;
-mod first;
-pub mod guard;
+mod gossip_port;
+pub mod host;
 mod line;
-mod missing_datacenters;
-mod removed_servers;
-pub mod secrets;
 mod seed;
-pub mod standing;
+pub mod server;
 mod tasks;
 
-pub use admit::{Admissions, AnswerError};
 pub use context::{Context, PrimaryUnreachable, Settings};
 pub use line::InvitationLine;
 pub use seed::{SEED_FILE, SNAPSHOT_FILE, Seed};
+pub use server::Admissions;
 pub use tasks::start;

@@ -6,11 +6,21 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    certificate::{AutoEncrypt, Https, Invited, follow_hosts, follow_roots, keep_valid},
     context::Context,
-    ephemeral, first, missing_datacenters, removed_servers,
-    secrets::{self, Joins},
+    gossip_port,
+    host::{
+        self, Joins,
+        certificate::{AutoEncrypt, Https, Invited, keep_valid},
+    },
     seed::Seed,
+    server::{
+        accepted::{follow_hosts, follow_roots},
+        ephemeral, first,
+        lead::lead,
+        missing_datacenters,
+        missing_hosts::call_missing,
+        removed_servers,
+    },
 };
 use lictor_gossip::Kind;
 use lictor_io::task::spawn_until;
@@ -52,10 +62,10 @@ pub fn start(
         spawn_until(tasks, stop, keep_valid::<Https>(context.clone()));
     }
     if let Some(keeper) = &context.keeper {
-        spawn_until(tasks, stop, secrets::follow(context.clone(), keeper.clone(), joins));
+        spawn_until(tasks, stop, host::follow(context.clone(), keeper.clone(), joins));
         let wan = context.wan_pool.clone().map(|pool| (pool, Kind::Wan));
         for (pool, kind) in [(context.pool.clone(), Kind::Lan)].into_iter().chain(wan) {
-            spawn_until(tasks, stop, secrets::door::serve(context.clone(), keeper.clone(), pool, kind));
+            spawn_until(tasks, stop, gossip_port::serve(context.clone(), keeper.clone(), pool, kind));
         }
     }
     let Some(server) = context.cluster.server().filter(|_| context.cluster.acls().is_some()) else { return };
@@ -67,8 +77,8 @@ pub fn start(
         spawn_until(tasks, stop, ephemeral::remove_when_gone(context.clone(), server.clone()));
     }
     if let Some(keeper) = &context.keeper {
-        spawn_until(tasks, stop, secrets::lead(context.clone(), keeper.clone(), server.clone()));
-        spawn_until(tasks, stop, secrets::call_missing(context.clone(), server.raft().clone()));
+        spawn_until(tasks, stop, lead(context.clone(), keeper.clone(), server.clone()));
+        spawn_until(tasks, stop, call_missing(context.clone(), server.raft().clone()));
         spawn_until(tasks, stop, keeper.clone().follow_keys(server.raft().clone()));
     }
 }

@@ -31,10 +31,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use gossip::{membership, wan};
 use host::presence::Departure;
-use lictor_admission::{
-    secrets::{Joins, Keeper},
-    standing::Objection,
-};
+use lictor_admission::host::{Joins, Keeper, standing::Objection};
 use lictor_api::audit::AuditLog;
 use lictor_catalog::Subscribe;
 use lictor_check::Runner;

@@ -19,8 +19,8 @@ use super::{
     host::{interfaces, presence::Departure, resolv_conf::HostRecursors},
     resources::ReadConfig,
 };
-use lictor_admission::{
-    secrets::Keeper,
+use lictor_admission::host::{
+    Keeper,
     standing::{Objection, RefusedCopy},
 };
 use lictor_api::{audit::AuditLog, http};

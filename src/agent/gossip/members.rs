@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use lictor_admission::secrets::Keeper;
+use lictor_admission::host::Keeper;
 use lictor_api::http;
 use lictor_cluster::join::{JoinAddress, failure};
 use lictor_gossip::{Kind, Member, Pool, Status};

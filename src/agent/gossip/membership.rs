@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{events::Events, members::http_member};
 use crate::{history::History, sockets::port_conflict};
-use lictor_admission::secrets::Keeper;
+use lictor_admission::host::Keeper;
 use lictor_api::http::{self, AgentEvent};
 use lictor_catalog::{Coordinate, NodeCoordinate, Text, Topic, Watcher, fold, syntax::format_duration};
 use lictor_cluster::{

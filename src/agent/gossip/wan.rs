@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::membership::{self, MemberCounters};
 use lictor_admission::{
     decide::remove::{removed_datacenters, removed_server_names},
-    secrets::Keeper,
+    host::Keeper,
 };
 use lictor_catalog::{Coordinate, Subscribe, Table, Text, Watcher, fold};
 use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer, ServerView};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::shared::Shared;
-use lictor_admission::standing::{Objection, wait_for_objection};
+use lictor_admission::host::standing::{Objection, wait_for_objection};
 use lictor_cluster::join::JoinAddress;
 use lictor_io::problems::Code;
 

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 
 use crate::shared::Shared;
-use lictor_admission::secrets;
+use lictor_admission::server::change_keyring;
 use lictor_api::http::{Agent, KeyOperation, KeyReport, KeyScope};
 use lictor_catalog::Secret;
 use lictor_gossip::{Key, Kind, Operation, Pool, Report};
@@ -39,7 +39,7 @@ impl Shared {
             self.keeper.as_ref().filter(|it| it.are_keys_managed()).zip(stored_change(&operation))
         {
             let context = self.admission().ok_or("this agent stops")?;
-            let reports = secrets::change_keyring(&context, keeper, change, pools).await?;
+            let reports = change_keyring(&context, keeper, change, pools).await?;
             return Ok(reports.into_iter().map(Ok).collect());
         }
         let results = join_all(

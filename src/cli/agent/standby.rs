@@ -10,7 +10,7 @@ use crate::{
     failure::Failure,
     init::{layout::STANDBY_FILE, servers::Servers},
 };
-use lictor_admission::standing::{COPY_FILE, RefusedCopy};
+use lictor_admission::host::standing::{COPY_FILE, RefusedCopy};
 use lictor_agent::Activation;
 use lictor_cluster::REPORT_INTERVAL;
 use lictor_config::{Config, Flags, file_states, load};

@@ -21,7 +21,7 @@ use crate::{
     },
     output::{print, print_error, report, table},
 };
-use lictor_admission::secrets::Overview;
+use lictor_admission::server::Overview;
 use lictor_catalog::RotationStep;
 use lictor_io::{atomic_file, host, random};
 

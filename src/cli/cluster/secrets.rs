@@ -9,7 +9,7 @@ use crate::{
     failure::{Failure, ResultExt},
     output::value_text,
 };
-use lictor_admission::secrets::Overview;
+use lictor_admission::server::Overview;
 
 /// The primary datacenter, which has the secrets.
 pub struct Secrets {

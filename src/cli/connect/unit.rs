@@ -8,7 +8,7 @@ use crate::{
     failure::{Failure, Outcome},
     init::layout::{HOST_KEY, Layout, read_data},
 };
-use lictor_admission::secrets::{HostKey, KEY_FILE, SidecarKey};
+use lictor_admission::host::{HostKey, KEY_FILE, SidecarKey};
 use lictor_catalog::check_host_name;
 use lictor_io::atomic_file;
 

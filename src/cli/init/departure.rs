@@ -19,7 +19,7 @@ use crate::{
 };
 use lictor_admission::{
     decide::remove::{LeaveError, Voter, check_leave},
-    standing::COPY_FILE,
+    host::standing::COPY_FILE,
 };
 use lictor_api::http::status::Member;
 use lictor_config::Config;

@@ -48,7 +48,7 @@ use super::{
 };
 use lictor_admission::{
     InvitationLine,
-    secrets::{HostKey, KEY_FILE},
+    host::{HostKey, KEY_FILE},
 };
 use lictor_catalog::HostRole;
 use lictor_config::{AddressSource, Config, Flags, UNPROTECTED_KEY, load, parse_flags};

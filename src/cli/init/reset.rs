@@ -24,7 +24,7 @@ use crate::{
     failure::{Failure, Outcome},
     output::{print_error, report},
 };
-use lictor_admission::{SNAPSHOT_FILE, standing::COPY_FILE};
+use lictor_admission::{SNAPSHOT_FILE, host::standing::COPY_FILE};
 use lictor_cluster::data_dir::{BACKUPS_DIRECTORY, DataDir};
 use lictor_io::{
     atomic_file::{self, with_path},

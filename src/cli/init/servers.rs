@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::layout::{Layout, stored_secrets};
 use crate::client::Client;
-use lictor_admission::standing;
+use lictor_admission::host::standing;
 use lictor_catalog::Secret;
 use lictor_cluster::{TokenPurpose, local::node_id};
 use lictor_config::Config;

@@ -25,10 +25,11 @@ use crate::{
 use lictor_admission::{
     InvitationLine, SEED_FILE, SNAPSHOT_FILE, Seed,
     authority::create_first_authority,
-    client,
     decide::address::Choice,
-    secrets::HostKey,
-    standing::{SERVERS_FILE, store_first_servers},
+    host::{
+        HostKey, join,
+        standing::{SERVERS_FILE, store_first_servers},
+    },
 };
 use lictor_catalog::{HostRole, Invitation, Secret, check_host_name};
 use lictor_cluster::data_dir::BACKUPS_DIRECTORY;
@@ -208,7 +209,7 @@ impl Setup {
                 let (node, token) = (self.own.node.as_str().into(), Secret(token.as_str().into()));
                 let join =
                     HostAction::Join { invitation: line.secret, node, token, agent: Some(key.agent()) };
-                match client::send_until(line, join, self.deadline).await {
+                match join::send_until(line, join, self.deadline).await {
                     Ok((HostResponse::Joined(joined), authorities)) => (*joined, authorities),
                     Ok(_) => return Err(self.unsure("a server has sent an unexpected response")),
                     Err(error) if error.is_unsure || is_resumed && !error.is_final => {
@@ -233,7 +234,7 @@ impl Setup {
     /// Gives the use of the invitation back, and removes all files. Returns the error with the result.
     pub async fn take_back(&self, before: &Before, error: &str) -> String {
         if let (Origin::Invited(line), Some(token)) = (&self.origin, self.layout.token(HOST_TOKEN))
-            && client::send(line, HostAction::Withdraw { token: Secret(token.into()) }).await.is_err()
+            && join::send(line, HostAction::Withdraw { token: Secret(token.into()) }).await.is_err()
         {
             self.remove_except_token(before);
             return self.unsure(error);

@@ -16,7 +16,7 @@ use crate::{
     world::{PRIMARY, World},
     writes,
 };
-use lictor_admission::secrets::{SECRETS_FILE, Stored};
+use lictor_admission::host::{SECRETS_FILE, Stored};
 
 /// Checks that every kind of write works through two random agents that reach a majority with disk space. Without `is_thorough`,
 /// it leaves out the kinds that wait for anti-entropy or for the copying of ACLs.

@@ -11,7 +11,7 @@ use crate::{
         https::{is_shared, statement},
         sign::SignError,
     },
-    secrets::HostKey,
+    host::HostKey,
 };
 use lictor_catalog::{HostWrite, NewHost};
 use lictor_cluster::pki::{first_certificate, parse_certificate};

@@ -40,7 +40,7 @@ fn host_is_checked_before_the_authority_and_the_signing_request() {
     let without_authority = hosts();
     let mut catalog = hosts();
     apply(&mut catalog, HostWrite::CreateAuthority(create_agents_authority().unwrap()));
-    let request = crate::secrets::HostKey::create().unwrap().request().unwrap().request;
+    let request = crate::host::HostKey::create().unwrap().request().unwrap().request;
     let no_request =
         SignError::Certificate("no PEM-encoded data found: expected a certificate request".into());
     for (catalog, node, request, expected) in [

@@ -25,7 +25,7 @@ use crate::{
         transport::RequestBody,
     },
 };
-use lictor_admission::secrets::SidecarKey;
+use lictor_admission::host::SidecarKey;
 use lictor_catalog::{
     Authorization, Caller, OwnedRight, Text, View,
     filter::{Filter, Shape},

@@ -15,7 +15,7 @@ use crate::http::{
     request::{Api, Call, Query, header::header_text},
     response::{HttpError, Outcome},
 };
-use lictor_admission::guard;
+use lictor_admission::server::removal;
 use lictor_catalog::{
     Authorization, Caller, Command, Denied, OwnedRight, Reply, Secret, Status, Token, TokenError,
     acl::{Operation, Resource, Right},
@@ -326,11 +326,11 @@ impl Call {
     /// Does the same. Unless `is_forced` or the parameter `force` is set, a removal must not end a quorum.
     pub async fn propose_guarded(&self, command: Command, is_forced: bool) -> Result<Reply, HttpError> {
         let mut _turn = None;
-        if guard::is_removal(&command)
+        if removal::is_removal(&command)
             && let Some(context) = self.api.agent.admission()
         {
             let prepared =
-                Box::pin(guard::prepare(&context, &command, is_forced || self.query.has("force"))).await;
+                Box::pin(removal::prepare(&context, &command, is_forced || self.query.has("force"))).await;
             _turn = prepared.map_err(|harm| HttpError::new(StatusCode::CONFLICT, harm.to_string()))?;
         }
         let cluster = &self.api.cluster;

@@ -10,7 +10,7 @@ use crate::http::{
     request::Call,
     response::{HttpError, Outcome, Reply},
 };
-use lictor_admission::{authority::create_lock_out, decide::rights::check_management, secrets::Overview};
+use lictor_admission::{authority::create_lock_out, decide::rights::check_management, server::Overview};
 use lictor_catalog::{Catalog, HostWrite, RotationStep, Secret, SecretsWrite, syntax::decode::keys};
 
 keys! {

@@ -2,16 +2,13 @@
 //!
 //! - `renewal`: the loop that loads, requests, stores and renews the certificate of this agent
 //! - `invited`, `https`, `auto_encrypt`: how that loop gets each certificate, and when it is due
-//! - `accepted`: which of these certificates a server accepts
 
-mod accepted;
 mod auto_encrypt;
 mod https;
 mod invited;
 mod renewal;
 
-pub use accepted::{follow_hosts, follow_roots};
-pub use auto_encrypt::AutoEncrypt;
+pub use auto_encrypt::{AutoEncrypt, agent_id};
 pub use https::Https;
 pub use invited::Invited;
 pub use renewal::keep_valid;

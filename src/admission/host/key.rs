@@ -102,7 +102,7 @@ impl Prover for HostProver {
 }
 
 /// Returns the credential of a host with this public key.
-pub(super) fn credential(
+pub(crate) fn credential(
     authority: &AgentsAuthority,
     host: &HostIdentity,
     key: &[u8],
@@ -115,19 +115,19 @@ pub(super) fn credential(
 
 /// Returns whether the authority with this public key has signed a credential. `host` has the datacenter, the name, and
 /// whether it is a server.
-pub(super) fn is_credential_of(credential: &[u8], host: (&str, &str, bool), authority: &[u8]) -> bool {
+pub(crate) fn is_credential_of(credential: &[u8], host: (&str, &str, bool), authority: &[u8]) -> bool {
     credential
         .split_at_checked(KEY_BYTES)
         .is_some_and(|(key, signature)| is_signed_by(authority, &statement(host, key), unpad(signature)))
 }
 
 /// Returns the public key in a credential.
-pub(super) fn key_in(credential: &[u8]) -> &[u8] {
+pub(crate) fn key_in(credential: &[u8]) -> &[u8] {
     credential.get(..KEY_BYTES).unwrap_or_default()
 }
 
 /// Returns the public key in a certificate in PEM.
-pub(super) fn authority_key(certificate: &str) -> Option<Vec<u8>> {
+pub(crate) fn authority_key(certificate: &str) -> Option<Vec<u8>> {
     certificate_key(&first_certificate(certificate).ok()?)
 }
 

@@ -64,7 +64,7 @@ impl Steps {
 }
 
 /// Returns the keys of a pool, with the primary one first. `None` if it has ended, or waits for its disk.
-pub(super) async fn current_keys(pool: &Pool) -> Option<Vec<Secret>> {
+pub(crate) async fn current_keys(pool: &Pool) -> Option<Vec<Secret>> {
     let report = timeout(SAVE_WAIT, pool.keyring(Operation::List, true)).await.ok()?.ok()?;
     let others = report.keys.keys().filter(|key| !report.primary.contains_key(*key));
     Some(report.primary.keys().chain(others).map(|key| Secret(key.as_str().into())).collect())

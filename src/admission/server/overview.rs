@@ -59,7 +59,7 @@ pub struct ListedToken {
 }
 
 /// Returns the hosts of this datacenter for which the leader waits.
-pub(super) fn awaited(context: &Context, catalog: &Catalog, goal: Goal) -> Vec<Text> {
+pub(crate) fn awaited(context: &Context, catalog: &Catalog, goal: Goal) -> Vec<Text> {
     let members = context.cluster.members().borrow().clone();
     let mut hosts = awaited_hosts(catalog, context.datacenter(), &members, goal);
     if let Some(keeper) = &context.keeper {

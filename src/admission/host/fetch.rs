@@ -17,11 +17,11 @@ use futures_util::{
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use uuid::Uuid;
 
-use super::{door, keeper::Keeper, stored::authorities};
+use super::{keeper::Keeper, standing::stored_servers, stored::authorities};
 use crate::{
-    admit::Admissions,
     context::{Context, addresses},
-    standing::stored_servers,
+    gossip_port,
+    server::Admissions,
 };
 use lictor_cluster::{Server, join::JoinAddress};
 use lictor_gossip::Kind;
@@ -234,7 +234,8 @@ impl Fetcher {
             let member =
                 members.values().find(|member| member.is_server() && member.rpc_address() == Some(server));
             let member = member.filter(|member| !["0.1.0", "0.2.0"].contains(&member.tag_or_empty("lictor")));
-            door::open(context, member.ok_or(io::ErrorKind::NotFound)?.address, door::SECRETS).await
+            gossip_port::open(context, member.ok_or(io::ErrorKind::NotFound)?.address, gossip_port::SECRETS)
+                .await
         };
         let direct = Stream::connect_from(context.cluster.rpc().connector().local_address, server);
         match select(pin!(direct), pin!(by_gossip)).await {
@@ -249,8 +250,9 @@ impl Fetcher {
         if lock(&self.keeper.heard).is_empty() {
             let stored = self.keeper.stored();
             let chosen = fastrand::choose_multiple(stored.neighbours.values(), NEIGHBOURS_ASKED);
-            let ask =
-                |member| timeout(RESOLVE_WAIT, door::ask_for_servers(&self.context, &self.keeper, member));
+            let ask = |member| {
+                timeout(RESOLVE_WAIT, gossip_port::ask_for_servers(&self.context, &self.keeper, member))
+            };
             for servers in
                 join_all(chosen.into_iter().copied().map(ask)).await.into_iter().flatten().flatten()
             {

@@ -8,14 +8,17 @@ use std::{
 
 use tokio::time::{sleep, timeout};
 
-use super::{keeper::Keeper, overview::Overview};
-use crate::{
+use super::{
     admit::{now_or_latest, propose},
+    overview::Overview,
+};
+use crate::{
     context::Context,
     decide::{
         progress::Progress,
         secrets::{missing_replication_token, needs_new_key, new_seed, next_write},
     },
+    host::Keeper,
 };
 use lictor_catalog::{
     AclRow, AclWrite, Catalog, Command, HostWrite, RotationStep, SecretsWrite, SharedSecrets, Subscribe,

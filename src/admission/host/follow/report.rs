@@ -10,7 +10,7 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     decide::progress::{Progress, Stage, TAG},
-    secrets::fetch::Fetcher,
+    host::fetch::Fetcher,
 };
 use lictor_cluster::ServerView;
 use lictor_gossip::Status;

@@ -5,8 +5,10 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::door::{VISIT_WAIT, call};
-use crate::context::Context;
+use crate::{
+    context::Context,
+    gossip_port::{VISIT_WAIT, call},
+};
 use lictor_catalog::{Catalog, Subscribe, fold_key};
 use lictor_gossip::Status;
 use lictor_raft::Raft;

@@ -8,12 +8,12 @@ use super::{FollowedPool, Follower, SPREAD_PER_MEMBER};
 use crate::{
     context::Context,
     decide::progress::{self, Progress, Stage, TAG},
-    secrets::{
+    host::{
         fetch::Fetcher,
         keeper::Keeper,
-        overview::awaited,
         stored::{Stored, authorities},
     },
+    server::overview::awaited,
 };
 use lictor_catalog::{RotationStep, Secret, Subscribe, Text};
 use lictor_cluster::now;

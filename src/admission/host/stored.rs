@@ -25,7 +25,7 @@ pub const SECRETS_FILE: &str = "host-secrets.json";
 #[serde(default)]
 pub struct Stored {
     /// `None` until a server has responded.
-    pub(super) secrets: Option<HostSecrets>,
+    pub(crate) secrets: Option<HostSecrets>,
     /// Whether all members have had time to sign their records.
     pub(super) requires_proofs: bool,
     /// The token of the host in use. Empty before the first rotation.
@@ -91,7 +91,7 @@ impl Stored {
 }
 
 /// Returns the certificates of the trusted authorities, as PEM.
-pub(super) fn authorities(secrets: &HostSecrets) -> impl Iterator<Item = &Text> {
+pub(crate) fn authorities(secrets: &HostSecrets) -> impl Iterator<Item = &Text> {
     [&secrets.authority, &secrets.rotation.other_authority].into_iter().filter(|pem| !pem.is_empty())
 }
 
@@ -101,7 +101,7 @@ mod tests {
     use crate::{
         authority::{create_agents_authority, issue},
         decide::sign::Permit,
-        secrets::HostKey,
+        host::HostKey,
     };
     use lictor_catalog::{HostIdentity, Rotation};
     use lictor_io::net::tls::{Loaded, Settings};

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::keeper::Keeper;
-use crate::{admit::Admissions, context::Context};
+use super::admit::Admissions;
+use crate::{context::Context, host::Keeper};
 use lictor_catalog::Secret;
 use lictor_gossip::{Kind, Operation, Pool, Refusal, Report};
 use lictor_rpc::{HostAction, HostOrigin, HostRequest, HostResponse, KeyStep, KeyringChange};

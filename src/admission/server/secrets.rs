@@ -3,15 +3,15 @@
 //! A request passes through one server at most. A server that has missed the start of a rotation still believes false
 //! certificates, so it must not pass on what another one claims about a host.
 
-use super::{keeper::Keeper, key::credential, steps::current_keys};
+use super::admit::{Admissions, AnswerError, now_or_latest, propose};
 use crate::{
-    admit::{Admissions, AnswerError, now_or_latest, propose},
     decide::{
         place::Position,
         progress::has_tokens,
         secrets::{self, Sender},
         sign::SignError,
     },
+    host::{Keeper, key::credential, steps::current_keys},
 };
 use lictor_catalog::{HostWrite, SecretsWrite, Subscribe, WITH_HOST_CHANGES, fold_key};
 use lictor_gossip::Kind;

@@ -23,14 +23,14 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use super::{
-    keeper::Keeper,
-    key::{authority_key, is_credential_of, key_in},
-    stored::authorities,
-};
 use crate::{
-    admit::Admissions,
     context::{Context, addresses},
+    host::{
+        Keeper,
+        key::{authority_key, is_credential_of, key_in},
+        stored::authorities,
+    },
+    server::Admissions,
 };
 use lictor_catalog::{Text, msgpack};
 use lictor_gossip::{Kind, Pool, VISIT};
@@ -49,13 +49,13 @@ struct Proof {
     signature: Vec<u8>,
 }
 
-pub(super) const SECRETS: u8 = 1;
+pub const SECRETS: u8 = 1;
 const CALL: u8 = 2;
 const WHERE: u8 = 3;
 /// Maximum number of connections without a gossip key that an invited agent serves. Further ones are closed.
 const VISITS_MAX: ClientLimits = ClientLimits { all: 256, per_client: 4 };
 /// Time limit of such a connection.
-pub(super) const VISIT_WAIT: Duration = Duration::from_secs(4);
+pub const VISIT_WAIT: Duration = Duration::from_secs(4);
 
 /// Serves these requests for one pool, until that ends.
 pub async fn serve(context: Arc<Context>, keeper: Arc<Keeper>, pool: Pool, kind: Kind) {
@@ -104,14 +104,14 @@ async fn answer(
 }
 
 /// Connects to the gossip port of an agent for one of the requests.
-pub(super) async fn open(context: &Context, member: SocketAddr, request: u8) -> io::Result<Stream> {
+pub async fn open(context: &Context, member: SocketAddr, request: u8) -> io::Result<Stream> {
     let mut stream = Stream::connect_from(context.cluster.rpc().connector().local_address, member).await?;
     stream.write_all(&[&VISIT[..], &[request]].concat()).await?;
     Ok(stream)
 }
 
 /// Lets a host know that this agent is a server.
-pub(super) async fn call(context: &Context, member: SocketAddr) -> io::Result<()> {
+pub async fn call(context: &Context, member: SocketAddr) -> io::Result<()> {
     let mut stream = open(context, member, CALL).await?;
     stream.write_u16(context.cluster.identity().server_port).await?;
     // The host closes the connection once it has read the port.
@@ -119,7 +119,7 @@ pub(super) async fn call(context: &Context, member: SocketAddr) -> io::Result<()
 }
 
 /// Returns the servers that a member knows.
-pub(super) async fn ask_for_servers(
+pub async fn ask_for_servers(
     context: &Context,
     keeper: &Keeper,
     member: SocketAddr,

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 
+use super::admit::{Admissions, AnswerError};
 use crate::{
-    admit::{Admissions, AnswerError},
     context::Context,
     decide::ephemeral::{Absences, Sighting},
 };

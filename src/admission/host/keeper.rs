@@ -50,8 +50,8 @@ pub struct Keeper {
     /// The addresses at which servers have last called, or that members have named. The newest comes last.
     pub(super) heard: Mutex<Vec<(SocketAddr, Kind)>>,
     /// The last version of the secrets that each client agent has reported to this server as completed.
-    pub(super) completed: Mutex<BTreeMap<Key, u64>>,
-    pub(super) patience: Mutex<Patience>,
+    pub(crate) completed: Mutex<BTreeMap<Key, u64>>,
+    pub(crate) patience: Mutex<Patience>,
     pub(super) hints: mpsc::Sender<Hint>,
     pub(super) hint_queue: Mutex<Option<mpsc::Receiver<Hint>>>,
     /// Cancelled once this agent has secrets, or has tried to fetch them. Other members would refuse it before.
@@ -127,12 +127,12 @@ impl Keeper {
         })))
     }
 
-    pub(super) fn stored(&self) -> Arc<Stored> {
+    pub(crate) fn stored(&self) -> Arc<Stored> {
         self.stored.borrow().clone()
     }
 
     /// Notes where a server may be. One address cannot displace the others.
-    pub(super) fn hear_of(&self, server: (SocketAddr, Kind)) {
+    pub(crate) fn hear_of(&self, server: (SocketAddr, Kind)) {
         let mut heard = lock(&self.heard);
         heard.retain(|(other, _)| other.ip() != server.0.ip());
         if heard.len() == HEARD_MAX {
@@ -255,7 +255,7 @@ impl Keeper {
     }
 
     /// Returns the keys to which a pool changes, and how far it is.
-    pub(super) fn key_progress(&self, kind: Kind) -> (Vec<Secret>, KeyStep) {
+    pub(crate) fn key_progress(&self, kind: Kind) -> (Vec<Secret>, KeyStep) {
         lock(&self.pools)[kind as usize].clone()
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 
-use super::auto_encrypt::agent_id;
+use crate::host::certificate::agent_id;
 use lictor_catalog::{Subscribe, Table, Text, Watcher};
 use lictor_io::net::tls::{InvitedHosts, MeshAgents, Tls};
 use lictor_raft::Raft;
