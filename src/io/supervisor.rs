@@ -108,6 +108,12 @@ impl Job {
         self.set([(String::new(), Cause::new(cause))].into());
     }
 
+    /// Records the start of work that is a problem unless it succeeds within `time_limit`.
+    pub(crate) fn started(&self, name: &str, time_limit: Duration) {
+        self.failed(name);
+        lock(&self.0.failing).values_mut().for_each(|failing| failing.due = Instant::now() + time_limit);
+    }
+
     /// Makes the current failures problems at once, because waiting will not end them.
     pub fn escalate(&self) {
         lock(&self.0.failing).values_mut().for_each(|failing| failing.due = Instant::now());

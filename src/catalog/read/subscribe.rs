@@ -52,6 +52,15 @@ impl<'a> Watcher<'a> {
     }
 }
 
+/// Returns a function that subscribes to these topics, for the driver of background work.
+pub fn changes_of<S: Subscribe + Clone>(
+    source: &S,
+    topics: Vec<Topic>,
+) -> impl Fn() -> Subscription + use<S> {
+    let source = source.clone();
+    move || source.subscribe(topics.clone())
+}
+
 /// Waits until the catalog meets a condition, which only changes of these topics affect. Returns what it has found.
 pub async fn wait_until<T>(
     source: &dyn Subscribe,

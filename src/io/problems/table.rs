@@ -359,6 +359,9 @@ table! {
         ServiceListensElsewhere = "service_listens_elsewhere",
             "clients cannot connect to a service, because it does not listen at the address that DNS returns",
             "let the program listen there, or correct the address of the service";
+        WorkHangs = "work_hangs",
+            "a background task of this agent has not finished for two minutes",
+            "check its disk and its log, and restart it if the problem stays";
         EphemeralHostsNotRemoved = "ephemeral_hosts_not_removed",
             "the leader cannot remove the ephemeral hosts that are gone",
             "check that the primary datacenter has a leader, and that its servers have lictor 0.2.0";
