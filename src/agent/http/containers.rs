@@ -20,6 +20,7 @@ impl Shared {
             instances: Vec::new(),
             labels: report.labels.iter().cloned().map(label).collect(),
             notes: report.faults.iter().chain(&report.notes).map(|note| note.text.clone()).collect(),
+            name_has_problem: false,
         };
         self.containers.all().iter().map(container).collect()
     }

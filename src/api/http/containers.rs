@@ -20,6 +20,9 @@ pub struct ExplainedContainer {
     pub labels: Vec<ContainerLabel>,
     /// Its faults, and then its notes.
     pub notes: Vec<String>,
+    /// Whether a problem of an agent affects the explained name.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub name_has_problem: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -175,8 +175,8 @@ fn with_container(container: &ExplainedContainer, mut explanation: Explanation) 
 
     let is_wanted =
         container.services.iter().any(|service| service.eq_ignore_ascii_case(&explanation.service));
-    let has_problem = explanation.notes.iter().any(|note| note.starts_with("problem of "));
-    if is_wanted || has_problem || explanation.instances_total > 0 || explanation.response.answers_total > 0 {
+    let exists = explanation.instances_total > 0 || explanation.response.answers_total > 0;
+    if is_wanted || exists || container.name_has_problem {
         explanation.notes.retain(|note| !container.notes.iter().any(|own| note.ends_with(own)));
         parts.push(text(&explanation));
     } else if !explanation.name.is_empty() {

@@ -135,7 +135,9 @@ fn reply(explanation: &Explanation, container: Option<ExplainedContainer>) -> Ou
     let json = match container {
         None => serde_json::to_vec(explanation),
         Some(container) => serde_json::to_value(explanation).and_then(|mut value| {
-            value["Container"] = serde_json::to_value(container)?;
+            // Servers send their problems only as notes.
+            let name_has_problem = explanation.notes.iter().any(|note| note.starts_with(PROBLEM));
+            value["Container"] = serde_json::to_value(ExplainedContainer { name_has_problem, ..container })?;
             serde_json::to_vec(&value)
         }),
     };
