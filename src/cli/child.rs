@@ -17,15 +17,17 @@ use tokio::{
     io::AsyncWriteExt,
     process::{self, Command},
     signal::unix::{Signal as Signals, SignalKind, signal},
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
-use lictor_io::{net::reason, task::spawn};
+use lictor_io::{
+    net::reason,
+    pace::{RAPID, poll},
+    task::spawn,
+};
 
 /// How long to wait after each signal for the program to exit.
 pub(super) const EXIT_LIMIT: Duration = Duration::from_secs(5);
-/// Interval at which the child processes of a program that has exited are checked.
-const GROUP_POLL: Duration = Duration::from_millis(20);
 
 pub struct Child {
     process: process::Child,
@@ -113,9 +115,7 @@ impl Child {
         let exit = async {
             let _ignored = self.process.wait().await;
             // A shell exits at once, also if the program that it has started ignores the signal.
-            while self.group.is_some_and(|group| killpg(group, None).is_ok()) {
-                sleep(GROUP_POLL).await;
-            }
+            poll(RAPID, || self.group.is_none_or(|group| killpg(group, None).is_err())).await;
         };
         if timeout_at(deadline.min(Instant::now() + EXIT_LIMIT), exit).await.is_err() {
             self.signal(Signal::SIGKILL);

@@ -6,7 +6,6 @@ use chrono::{DateTime, Utc};
 use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 use url::Url;
 
 use crate::{
@@ -18,6 +17,7 @@ use crate::{
 };
 use lictor_api::http::PAGE_PATH;
 use lictor_catalog::acl::Builtin;
+use lictor_io::pace::{QUICK, wait_until};
 
 #[derive(Args)]
 pub struct Ui {
@@ -50,7 +50,6 @@ struct SignIn {
 const TTL_MIN: Duration = Duration::from_secs(60);
 /// Time in which the datacenter of the agent must copy the new token from the primary one.
 const COPY_WAIT: Duration = Duration::from_secs(20);
-const COPY_PAUSE: Duration = Duration::from_millis(200);
 
 const READ_ONLY_POLICY: &str = "ui-read-only";
 /// The rights that the views need. `builtin/global-read-only` would also show the gossip keys.
@@ -168,18 +167,15 @@ async fn read_only_policy(client: &Client) -> Result<String, Failure> {
 
 /// Gives the token to the agent, as soon as that knows it.
 async fn hand_over(client: &Client, token: &Token) -> Result<SignIn, Failure> {
-    let deadline = Instant::now() + COPY_WAIT;
     let body = json!({"SecretID": token.secret}).to_string();
-    loop {
-        match client.read(Request::put("/v1/agent/sign-in").body(body.clone())).await {
-            Err(ClientError::Status(409, _)) if Instant::now() < deadline => sleep(COPY_PAUSE).await,
-            Err(ClientError::Status(409, _)) => {
-                return Err(Failure::new("This agent has not received the new token; see `lictor status`."));
-            }
-            Err(ClientError::Status(404, _)) => return Err(Failure::new("This agent needs lictor 0.2.0.")),
-            result => return result.context("Error creating the link"),
+    let send = async || match client.read(Request::put("/v1/agent/sign-in").body(body.clone())).await {
+        Err(ClientError::Status(409, _)) => {
+            Err(Failure::new("This agent has not received the new token; see `lictor status`."))
         }
-    }
+        Err(ClientError::Status(404, _)) => Ok(Err(Failure::new("This agent needs lictor 0.2.0."))),
+        result => Ok(result.context("Error creating the link")),
+    };
+    wait_until(COPY_WAIT, QUICK, send).await?
 }
 
 /// The destination of `ssh`.

@@ -6,7 +6,6 @@ use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 
 use super::{format::Kind, links::append};
 use crate::{
@@ -15,6 +14,7 @@ use crate::{
     failure::{Failure, ResultExt},
     output::{print_error, value_text},
 };
+use lictor_io::pace::{QUICK, wait_until};
 
 /// A program that uses the HTTP API. In its texts, `{name}` is the name after the colon, `{label}` is that name as
 /// Patroni changes it for DNS, and `{token}` is the secret.
@@ -144,7 +144,6 @@ const DNS_PROGRAMS: &[&str] =
 const NAME_BYTES_MAX: usize = 100;
 /// Time in which another datacenter should copy a new policy or token. After it, the command continues.
 const COPY_DEADLINE: Duration = Duration::from_secs(10);
-const COPY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Creates a token for a program such as `prometheus` or `patroni:pg`, and its policy unless that exists. Returns the secret.
 /// With `reuses`, an earlier token of the program serves instead.
@@ -397,12 +396,6 @@ fn unknown(id: &str) -> Failure {
 
 /// Reads an object that was written in the primary datacenter. Returns `None` if this datacenter does not get it in time.
 async fn wait_for_copy(client: &Client, path: &str) -> Option<Value> {
-    let deadline = Instant::now() + COPY_DEADLINE;
-    loop {
-        match client.read(Request::get(path).deadline(COPY_DEADLINE)).await {
-            Ok(object) => return Some(object),
-            Err(_) if Instant::now() >= deadline => return None,
-            Err(_) => sleep(COPY_PAUSE).await,
-        }
-    }
+    let read = async || client.read(Request::get(path).deadline(COPY_DEADLINE)).await;
+    wait_until(COPY_DEADLINE, QUICK, read).await.ok()
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
 
 use crate::{
     client::{Client, Request},
@@ -15,6 +14,7 @@ use crate::{
 };
 use lictor_catalog::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use lictor_cluster::{EXTERNAL_META, is_external_note};
+use lictor_io::pace::{QUICK, wait_until};
 
 /// The flags for the check of an instance.
 #[derive(Args, Default, PartialEq)]
@@ -69,7 +69,6 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a registration waits for its first result, besides the timeouts of two servers.
 const RESULT_WAIT: Duration = Duration::from_secs(5);
-const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 /// The catalog keeps no token of a registration, so these commands may use that of the administrator.
 pub fn client_for(mut client: Client, datacenter: Option<String>) -> Client {
@@ -116,31 +115,25 @@ pub async fn register(
         return Ok(());
     }
     let wait = check.timeout.unwrap_or(TIMEOUT).saturating_mul(2).saturating_add(RESULT_WAIT);
-    match timeout(wait, first_result(client, &node, &checks[0]["CheckID"])).await {
+    // A check has a result once the leader has run or refused it.
+    let has_result = |check: &Value| {
+        check["CheckID"] == checks[0]["CheckID"] && (check["Output"] != "" || check["Interval"] != "")
+    };
+    let first_result = async || {
+        let request = Request::get(format!("/v1/health/node/{node}")).deadline(wait);
+        client.read::<Vec<Value>>(request).await.unwrap_or_default().into_iter().find(has_result).ok_or(())
+    };
+    match wait_until(wait, QUICK, first_result).await {
         Ok(check) => print(format_args!(
             "Its check is {}: {}",
             value_line(&check["Status"]),
             value_line(&check["Output"])
         ))?,
-        Err(_) => {
+        Err(()) => {
             print_error(format_args!("Warning: its check has no result yet; see `lictor explain {name}`"))
         }
     }
     Ok(())
-}
-
-/// Returns a check once the leader has run or refused it.
-async fn first_result(client: &Client, node: &str, id: &Value) -> Value {
-    loop {
-        let checks: Vec<Value> =
-            client.read(Request::get(format!("/v1/health/node/{node}"))).await.unwrap_or_default();
-        let has_result =
-            |check: &Value| check["CheckID"] == *id && (check["Output"] != "" || check["Interval"] != "");
-        match checks.into_iter().find(has_result) {
-            Some(check) => return check,
-            None => sleep(POLL_PAUSE).await,
-        }
-    }
 }
 
 /// Removes an instance. Without `id`, it removes the node with all its instances.

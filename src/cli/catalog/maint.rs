@@ -21,7 +21,10 @@ use crate::{
 use lictor_catalog::{HOST_SHUTDOWN, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use lictor_cluster::local::SPREAD_TIME;
 use lictor_dns::ServiceTtl;
-use lictor_io::telemetry::escape_controls;
+use lictor_io::{
+    pace::{MODERATE, QUICK, wait_until},
+    telemetry::escape_controls,
+};
 
 #[derive(Args)]
 pub struct Maint {
@@ -65,8 +68,6 @@ struct Check {
 }
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const PROBE_PAUSE: Duration = Duration::from_millis(500);
-const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 pub async fn maint(client: Client, arguments: Maint) -> Outcome {
     let Maint { enable, disable, reason, service, wait, timeout, shutdown, host } = arguments;
@@ -157,15 +158,12 @@ async fn is_shutting_down(client: &Client) -> bool {
 /// are left to the next request.
 async fn wait_for_probes(client: &Client, path: &str, deadline: Instant) -> Option<String> {
     let mut obstacle = "a check has not finished".to_string();
-    let poll = async {
-        while let Ok(response) =
-            client.send(Request::put(path).with("enable", "false").with("probe", "")).await
-            && response.code == 409
-        {
-            obstacle = response.text();
-            sleep(PROBE_PAUSE).await;
-        }
-    };
+    let poll = wait_until(Duration::MAX, MODERATE, async || {
+        let response = client.send(Request::put(path).with("enable", "false").with("probe", "")).await;
+        let Some(refusal) = response.ok().filter(|response| response.code == 409) else { return Ok(()) };
+        obstacle = refusal.text();
+        Err(())
+    });
     timeout_at(deadline, poll).await.is_err().then_some(obstacle)
 }
 
@@ -179,19 +177,13 @@ async fn wait_for_dns(
 ) -> Outcome {
     let path = format!("/v1/health/node/{}", value_text(&agent["Config"]["NodeName"]));
     let mut obstacle = "no server has responded".to_string();
-    let poll = async {
-        loop {
-            match client.read::<Vec<Check>>(Request::get(path.clone()).with("consistent", "")).await {
-                Ok(checks) => match find_obstacle(&checks, instance, is_enabled) {
-                    Some(found) => obstacle = found,
-                    None => return checks,
-                },
-                Err(error) => obstacle = error.to_string(),
-            }
-            sleep(POLL_PAUSE).await;
-        }
+    let read = async || {
+        let request = Request::get(path.clone()).with("consistent", "");
+        let checks: Vec<Check> = client.read(request).await.map_err(|error| error.to_string())?;
+        find_obstacle(&checks, instance, is_enabled).map_or(Ok(checks), Err)
     };
-    let Ok(checks) = timeout_at(deadline, poll).await else {
+    let poll = wait_until(Duration::MAX, QUICK, async || read().await.map_err(|found| obstacle = found));
+    let Ok(Ok(checks)) = timeout_at(deadline, poll).await else {
         return Err(Failure::new(format!(
             "This agent has the change, but DNS does not show it in time: {obstacle}"
         )));

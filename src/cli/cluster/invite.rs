@@ -11,7 +11,6 @@ use std::{
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 
 use crate::{
     client::{Client, Request, Response, if_found},
@@ -20,7 +19,10 @@ use crate::{
     output::{OutputFormat, count, print, print_error, print_serialized, table, value_text},
 };
 use lictor_admission::InvitationLine;
-use lictor_io::{atomic_file, clock};
+use lictor_io::{
+    atomic_file, clock,
+    pace::{RAPID, wait_until},
+};
 
 #[derive(Args)]
 pub struct Invite {
@@ -222,19 +224,14 @@ async fn keep_in_file(client: &Client, flags: &Invite, terms: &Terms, path: &Pat
 /// Lets commands that write the same file take turns. The file itself cannot be locked, because it is replaced.
 async fn lock_directory_of(path: &Path) -> io::Result<File> {
     const WAIT: Duration = Duration::from_secs(60);
-    const PAUSE: Duration = Duration::from_millis(20);
     let directory = File::open(std::path::absolute(path)?.with_file_name(""))?;
-    let deadline = Instant::now() + WAIT;
-    loop {
-        match directory.try_lock() {
-            Err(TryLockError::WouldBlock) if Instant::now() < deadline => sleep(PAUSE).await,
-            Err(TryLockError::WouldBlock) => {
-                return Err(io::Error::other("another program has locked its directory"));
-            }
-            // Some file systems have no locks.
-            Ok(()) | Err(TryLockError::Error(_)) => return Ok(directory),
-        }
-    }
+    let lock = async || match directory.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(io::Error::other("another program has locked its directory")),
+        // Some file systems have no locks.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
+    };
+    wait_until(WAIT, RAPID, lock).await?;
+    Ok(directory)
 }
 
 impl Invitation {

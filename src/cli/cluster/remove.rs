@@ -6,7 +6,6 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 
 use super::{
     invite::datacenters,
@@ -17,9 +16,15 @@ use crate::{
     failure::{Failure, Outcome, ResultExt},
     output::{count, print, print_error, report, value_text},
 };
-use lictor_admission::decide::remove::{Peer, RaftStep, Removal, RemoveError, Traces};
+use lictor_admission::{
+    decide::remove::{Peer, RaftStep, Removal, RemoveError, Traces},
+    server::Overview,
+};
 use lictor_catalog::check_host_name;
-use lictor_io::host;
+use lictor_io::{
+    host,
+    pace::{MODERATE, wait_until},
+};
 
 #[derive(Args)]
 pub struct Remove {
@@ -49,7 +54,6 @@ If a stranger may have read them, run `sudo lictor rotate`.";
 
 /// Longest wait for a change of the gossip key. It goes on without the command.
 const KEY_WAIT: Duration = Duration::from_secs(25);
-const KEY_INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for the response of another datacenter.
 const DATACENTER_WAIT: Duration = Duration::from_secs(5);
 
@@ -140,43 +144,31 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>, is
 
 /// Waits until the servers have replaced the gossip key. If they do not do that, it prints `advice` and the commands for it.
 async fn follow_key_change(client: &Client, was_invited: bool, advice: &str) -> Outcome {
-    let deadline = Instant::now() + KEY_WAIT;
     let by_hand = || print(format_args!("{advice}\n{CHANGE_KEY}"));
     let Ok(secrets) = Secrets::find(client).await else { return by_hand() };
-    loop {
-        match secrets.read(client).await {
-            Err(ClientError::Status(400..500, _)) => return by_hand(),
-            Ok(overview) if !overview.invited => return by_hand(),
-            Ok(overview) if !overview.old_hosts.is_empty() => {
-                return print(format_args!(
-                    "The gossip key is unchanged, so it can still be used to pose as any host. The servers change it once all hosts can fetch the new one from them.\nThis waits for {}. Upgrade them to 0.2.0, or remove them.",
-                    secrets::list(&overview.obstacles())
-                ));
-            }
-            // Other members refuse an agent without an invitation.
-            Ok(overview) if overview.managed && !was_invited => return Ok(()),
-            Ok(overview) if overview.managed && overview.key_change_waits => {
-                return print("The gossip key changes within a day, as for all ephemeral hosts.");
-            }
-            Ok(it)
-                if it.managed
-                    && !it.key_change_due
-                    && it.awaited_hosts.is_empty()
-                    && it.awaited_datacenters.is_empty() =>
-            {
-                return print(
-                    "The gossip key has changed. A host that is off gets the new one when it returns.",
-                );
-            }
-            _ if Instant::now() < deadline => sleep(KEY_INTERVAL).await,
-            _ => {
-                let awaited = secrets::awaited(client, &secrets).await;
-                return print(format_args!(
-                    "The gossip key has not changed yet. That goes on by itself, and waits for {awaited}."
-                ));
-            }
+    let conclude = async || match secrets.read(client).await {
+        Err(ClientError::Status(400..500, _)) | Ok(Overview { invited: false, .. }) => Ok(by_hand()),
+        Ok(overview) if !overview.old_hosts.is_empty() => Ok(print(format_args!(
+            "The gossip key is unchanged, so it can still be used to pose as any host. The servers change it once all hosts can fetch the new one from them.\nThis waits for {}. Upgrade them to 0.2.0, or remove them.",
+            secrets::list(&overview.obstacles())
+        ))),
+        // Other members refuse an agent without an invitation.
+        Ok(Overview { managed: true, .. }) if !was_invited => Ok(Ok(())),
+        Ok(Overview { managed: true, key_change_waits: true, .. }) => {
+            Ok(print("The gossip key changes within a day, as for all ephemeral hosts."))
         }
+        Ok(Overview { managed: true, key_change_due: false, awaited_hosts, awaited_datacenters, .. })
+            if awaited_hosts.is_empty() && awaited_datacenters.is_empty() =>
+        {
+            Ok(print("The gossip key has changed. A host that is off gets the new one when it returns."))
+        }
+        _ => Err(()),
+    };
+    if let Ok(printed) = wait_until(KEY_WAIT, MODERATE, conclude).await {
+        return printed;
     }
+    let awaited = secrets::awaited(client, &secrets).await;
+    print(format!("The gossip key has not changed yet. That goes on by itself, and waits for {awaited}."))
 }
 
 async fn remove_datacenter(client: &Client, name: &str, is_confirmed: bool) -> Outcome {

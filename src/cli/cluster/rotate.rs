@@ -23,7 +23,11 @@ use crate::{
 };
 use lictor_admission::server::Overview;
 use lictor_catalog::RotationStep;
-use lictor_io::{atomic_file, host, random};
+use lictor_io::{
+    atomic_file, host,
+    pace::{MODERATE, wait_until},
+    random,
+};
 
 #[derive(Args)]
 pub struct Rotate {
@@ -39,8 +43,6 @@ pub struct Rotate {
 const NEXT_TOKEN: &str = "keys/admin.token.new";
 /// The number of the rotation for which that token was made.
 const NEXT_NUMBER: &str = "keys/rotation";
-
-const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Time after which the command says what a step waits for. It repeats that at the same interval if it has changed.
 const QUIET_TIME: Duration = Duration::from_secs(20);
@@ -257,13 +259,8 @@ async fn follow(client: &Client, secrets: &Secrets) -> Result<Overview, Failure>
 /// Waits for the backup, and says what the operator still has to do.
 async fn conclude(client: &Client, secrets: &Secrets, layout: &Layout) -> Outcome {
     report("The old authority, gossip keys, tokens of hosts and root of the mesh have ended.");
-    let deadline = Instant::now() + BACKUP_WAIT;
-    let backup = loop {
-        match secrets.read(client).await.ok().and_then(|overview| overview.backup) {
-            None if Instant::now() < deadline => sleep(INTERVAL).await,
-            backup => break backup.filter(|file| !file.is_empty()),
-        }
-    };
+    let read = async || secrets.read(client).await.ok().and_then(|overview| overview.backup).ok_or(());
+    let backup = wait_until(BACKUP_WAIT, MODERATE, read).await.ok().filter(|file| !file.is_empty());
     report(match backup {
         Some(file) => format!("The leader has made the backup {file}. Earlier ones cannot replace lost servers any more."),
         None => "The leader has made no backup. Save one now with `lictor snapshot save`: earlier ones cannot replace lost servers.".into(),
@@ -315,7 +312,7 @@ impl Progress {
 
     /// Pauses, and at times says what the step waits for. `error` is that of the last request.
     async fn wait(&mut self, client: &Client, secrets: &Secrets, error: Option<ClientError>) -> Outcome {
-        sleep(INTERVAL).await;
+        sleep(MODERATE).await;
         if Instant::now() < self.shown.1 {
             return Ok(());
         }

@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::Args;
 use serde::Deserialize;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use self::{
     comparison::comparison_table,
@@ -35,6 +35,7 @@ use lictor_consul::import::{
     plan::{Catalog, KeptCounts, MissingPolicy, compare, count_copies, remove_copies},
     restored::Restored,
 };
+use lictor_io::pace::wait_until;
 
 #[derive(Args)]
 pub struct Import {
@@ -206,20 +207,15 @@ async fn first_response<T>(
     request: impl AsyncFn() -> Result<T, ClientError>,
 ) -> Result<T, Failure> {
     let mut is_reported = false;
-    loop {
-        let error = match request().await {
-            Ok(response) => return Ok(response),
-            Err(error) if !follows => {
-                return Err(Failure::new(format!("Error reading from {agent}: {error}")));
-            }
-            Err(error) => error,
-        };
-        if !is_reported {
+    let mut report = |error: &ClientError| {
+        if follows && !std::mem::replace(&mut is_reported, true) {
             print_error(format_args!("[ERR] import: cannot read from {agent}, trying again: {error}"));
-            is_reported = true;
         }
-        sleep(RETRY_AFTER).await;
-    }
+    };
+    let time_limit = if follows { Duration::MAX } else { Duration::ZERO };
+    let response =
+        wait_until(time_limit, RETRY_AFTER, async || request().await.inspect_err(&mut report)).await;
+    response.map_err(|error| Failure::new(format!("Error reading from {agent}: {error}")))
 }
 
 /// Copies the catalog of `source`: once, or until the command is stopped.

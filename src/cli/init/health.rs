@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::{https, layout::Layout};
 use crate::{
@@ -12,7 +12,15 @@ use crate::{
 };
 use lictor_api::http::status::Problem;
 use lictor_config::Config;
-use lictor_io::problems::Code;
+use lictor_io::{pace::wait_until, problems::Code};
+
+/// Why the agent is not a healthy member.
+enum Obstacle {
+    NotSeen,
+    Fault(String),
+    /// Waiting does not end this one.
+    Removed(String),
+}
 
 /// Time limit for the agent to become a healthy member.
 const HEALTH_WAIT: Duration = Duration::from_secs(90);
@@ -29,53 +37,49 @@ pub async fn wait_until_healthy(
     deadline: Instant,
 ) -> Result<(), String> {
     let start = Instant::now();
+    let port =
+        if config.server { format!(", and on TCP port {}", config.server_port) } else { String::new() };
     let mut shown = String::new();
-    loop {
+    let check = async || {
         let checked = timeout(QUIET_TIME, check_health(client, &config.node_name)).await;
-        let reason = match checked.unwrap_or(Ok(false)) {
-            Ok(true) => return Ok(()),
-            Ok(false) => format!(
-                "the servers do not see it; they must reach this host on port {} with TCP and UDP{}",
-                config.serf_lan_port,
-                if config.server {
-                    format!(", and on TCP port {}", config.server_port)
-                } else {
-                    String::new()
-                }
+        let reason = match checked.unwrap_or(Err(Obstacle::NotSeen)) {
+            Ok(()) => return Ok(Ok(())),
+            Err(Obstacle::Removed(reason)) => return Ok(Err(reason)),
+            Err(Obstacle::NotSeen) => format!(
+                "the servers do not see it; they must reach this host on port {} with TCP and UDP{port}",
+                config.serf_lan_port
             ),
-            Err(reason) => layout.standby().unwrap_or(reason),
+            Err(Obstacle::Fault(reason)) => layout.standby().unwrap_or(reason),
         };
-        let is_final = reason.contains(Code::HostRemoved.row().summary);
-        if is_final || Instant::now() >= deadline.max(start + HEALTH_WAIT) {
-            return Err(format!("the agent has not become a healthy member: {reason}"));
-        }
         // A text with a time changes again and again.
         let has_changed = reason.split(char::is_numeric).next() != shown.split(char::is_numeric).next();
-        if Instant::now() >= start + QUIET_TIME && has_changed {
+        if start.elapsed() >= QUIET_TIME && has_changed {
             print_error(format_args!("Waiting for the agent: {reason}"));
-            shown = reason;
+            shown.clone_from(&reason);
         }
-        sleep(HEALTH_INTERVAL).await;
-    }
+        Err(reason)
+    };
+    let result = wait_until(HEALTH_WAIT.max(deadline - start), HEALTH_INTERVAL, check).await.flatten();
+    result.map_err(|reason| format!("the agent has not become a healthy member: {reason}"))
 }
 
-/// Returns whether the node is alive in the catalog.
-///
-/// # Errors
-/// Returns the first fault of the agent.
-async fn check_health(client: &Client, node: &str) -> Result<bool, String> {
-    let problems: Vec<Problem> =
-        client.read(Request::get("/v1/agent/problems")).await.map_err(|error| error.to_string())?;
+/// Checks that the agent has no fault, and that its node is alive in the catalog.
+async fn check_health(client: &Client, node: &str) -> Result<(), Obstacle> {
+    let problems = client.read::<Vec<Problem>>(Request::get("/v1/agent/problems")).await;
+    let problems = problems.map_err(|error| Obstacle::Fault(error.to_string()))?;
+    if let Some(removal) = problems.iter().find(|problem| problem.code == Code::HostRemoved.row().name) {
+        return Err(Obstacle::Removed(removal.text.clone()));
+    }
     // The next step connects the resolver.
     let of_resolver = [Code::ResolverDisconnected, Code::RecursorDead].map(|code| code.row().name);
     let is_own_fault = |problem: &Problem| {
         problem.is_fault() && !of_resolver.contains(&&*problem.code) && !problem.concerns_other_servers(node)
     };
-    problems.into_iter().find(is_own_fault).map_or(Ok(()), |problem| Err(problem.text))?;
+    problems.into_iter().find(is_own_fault).map_or(Ok(()), |problem| Err(Obstacle::Fault(problem.text)))?;
     let checks = client.read(Request::get(format!("/v1/health/node/{node}"))).await;
     let checks: Vec<Value> = checks.unwrap_or_default();
     if !checks.iter().any(|check| check["CheckID"] == "serfHealth" && check["Status"] == "passing") {
-        return Ok(false);
+        return Err(Obstacle::NotSeen);
     }
-    https::check_certificate(client).await.map(|()| true)
+    https::check_certificate(client).await.map_err(Obstacle::Fault)
 }

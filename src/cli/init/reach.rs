@@ -6,18 +6,20 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::{
     agent::address::{list_addresses, network},
     output::print_error,
 };
 use lictor_admission::{InvitationLine, decide::address::Choice};
-use lictor_io::net::{Stream, has_address, reason, source_for};
+use lictor_io::{
+    net::{Stream, has_address, reason, source_for},
+    pace::{MODERATE, wait_until},
+};
 
 /// Time after which a port counts as blocked.
 const CONNECT_TIME: Duration = Duration::from_secs(7);
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Checks that the host has the address in `-bind`.
 pub fn check_bind(ip: IpAddr) -> Result<(), String> {
@@ -48,23 +50,19 @@ pub async fn wait_for_servers(
     deadline: Instant,
 ) -> Result<(), String> {
     let mut shown = String::new();
-    loop {
-        let attempt = async {
-            bind.map(check_bind).transpose()?;
-            let mut line = line.clone();
-            let _keeps_its_addresses = line.resolve().await;
-            connect_to_any(&line.servers, bind).await
-        };
-        let Err(obstacle) = attempt.await else { return Ok(()) };
-        if Instant::now() >= deadline {
-            return Err(obstacle);
-        }
-        if obstacle != shown {
+    let attempt = async || {
+        bind.map(check_bind).transpose()?;
+        let mut line = line.clone();
+        let _keeps_its_addresses = line.resolve().await;
+        connect_to_any(&line.servers, bind).await.map(drop)
+    };
+    let mut show = |obstacle: &String| {
+        if *obstacle != shown && Instant::now() < deadline {
             print_error(format_args!("Waiting: {obstacle}"));
-            shown = obstacle;
+            shown.clone_from(obstacle);
         }
-        sleep(RETRY_PAUSE).await;
-    }
+    };
+    wait_until(deadline - Instant::now(), MODERATE, async || attempt().await.inspect_err(&mut show)).await
 }
 
 /// Returns a server that accepts a connection from `bind`.
@@ -95,15 +93,7 @@ pub async fn connect_to_any(servers: &[SocketAddr], bind: Option<IpAddr>) -> Res
 async fn connect(server: SocketAddr, bind: Option<IpAddr>, deadline: Instant) -> Result<SocketAddr, String> {
     let from = bind.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
     let mut failure = "no response".to_string();
-    while let Ok(connected) = timeout_at(deadline, Stream::connect_from(from, server)).await {
-        match connected {
-            Ok(_) => return Ok(server),
-            Err(error) => failure = reason(&error),
-        }
-        if Instant::now() + RETRY_PAUSE >= deadline {
-            break;
-        }
-        sleep(RETRY_PAUSE).await;
-    }
-    Err(format!("\n  {server}: {failure}"))
+    let attempt = async || Stream::connect_from(from, server).await.map_err(|error| failure = reason(&error));
+    let connected = timeout_at(deadline, wait_until(Duration::MAX, MODERATE, attempt)).await;
+    connected.map(|_| server).map_err(|_| format!("\n  {server}: {failure}"))
 }

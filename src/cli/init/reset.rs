@@ -7,7 +7,6 @@ use std::{
 };
 
 use clap::Args;
-use tokio::time::{Instant, sleep};
 
 use super::{
     departure::{Departure, check_server, free_name, leave, plan_departure, refusal},
@@ -29,6 +28,7 @@ use lictor_cluster::data_dir::{BACKUPS_DIRECTORY, DataDir};
 use lictor_io::{
     atomic_file::{self, with_path},
     host,
+    pace::{QUICK, wait_until},
 };
 
 #[derive(Args)]
@@ -83,7 +83,6 @@ const AGENT_FILES: [&str; 30] = [
 ];
 /// Time limit for the agent to free its data directory.
 const STOP_WAIT: Duration = Duration::from_secs(40);
-const STOP_INTERVAL: Duration = Duration::from_millis(100);
 
 pub fn reset(flags: Reset) -> Outcome {
     block_on(Box::pin(async { run(flags).await.map_err(|text| Failure::new(format!("Error: {text}"))) }))
@@ -186,16 +185,8 @@ fn confirm(layout: &Layout, departure: &Departure) -> Result<(), String> {
 
 /// Locks the data directory once the agent has freed it.
 async fn wait_for_stop(path: &Path) -> Result<DataDir, String> {
-    let deadline = Instant::now() + STOP_WAIT;
-    loop {
-        match DataDir::open(path) {
-            Err(error) if Instant::now() >= deadline => {
-                return Err(format!("{error}\nStop the agent, and run this command again."));
-            }
-            Err(_) => sleep(STOP_INTERVAL).await,
-            locked => return locked,
-        }
-    }
+    let locked = wait_until(STOP_WAIT, QUICK, async || DataDir::open(path)).await;
+    locked.map_err(|error| format!("{error}\nStop the agent, and run this command again."))
 }
 
 /// Removes the files of the agent. Those of an operator move to the backups, because `lictor init` needs the rest of the

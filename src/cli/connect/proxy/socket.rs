@@ -20,9 +20,12 @@ use tokio::{
 
 use super::awaited::Awaited;
 use crate::failure::Failure;
-use lictor_io::net::{
-    self, reason,
-    relay::{Stream, reset_on_close},
+use lictor_io::{
+    net::{
+        self, reason,
+        relay::{Stream, reset_on_close},
+    },
+    pace::{STEADY, wait_until},
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -50,7 +53,6 @@ pub enum OnFailure {
 
 /// Maximum number of connections that wait at a Unix socket.
 const BACKLOG: i32 = 1024;
-const BIND_PAUSE: Duration = Duration::from_secs(1);
 /// Pause after a failed accept, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 /// Time without data after which probes check whether the other host is alive, and the time between these probes.
@@ -77,19 +79,16 @@ impl Address {
     pub async fn bind(&self, on_failure: OnFailure) -> Result<Acceptor, Failure> {
         let mut is_logged = false;
         let _awaited = Awaited::new(&format!("the address {self}"));
-        loop {
-            let text = match self.try_bind().await {
-                Ok(acceptor) => return Ok(acceptor),
-                Err(error) => format!("Cannot listen at {self}: {}", reason(&error)),
-            };
-            match on_failure {
-                OnFailure::Exit => return Err(Failure::new(text)),
-                OnFailure::Retry if is_logged => {}
-                OnFailure::Retry => tracing::error!("{text}; retrying"),
+        let retries = matches!(on_failure, OnFailure::Retry);
+        let mut describe = |error| {
+            let text = format!("Cannot listen at {self}: {}", reason(&error));
+            if retries && !std::mem::replace(&mut is_logged, true) {
+                tracing::error!("{text}; retrying");
             }
-            is_logged = true;
-            sleep(BIND_PAUSE).await;
-        }
+            Failure::new(text)
+        };
+        let time_limit = if retries { Duration::MAX } else { Duration::ZERO };
+        wait_until(time_limit, STEADY, async || self.try_bind().await.map_err(&mut describe)).await
     }
 
     async fn try_bind(&self) -> io::Result<Acceptor> {

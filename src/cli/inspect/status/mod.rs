@@ -25,7 +25,7 @@ use lictor_api::http::{
     Time,
     status::{Problem, Status, Verdict},
 };
-use lictor_io::problems::Code;
+use lictor_io::{pace::STEADY, problems::Code};
 
 #[derive(Args)]
 pub struct Arguments {
@@ -39,8 +39,6 @@ pub struct Arguments {
     output: OutputFormat,
 }
 
-/// Pause between two attempts of `-wait`.
-const POLL_PAUSE: Duration = Duration::from_secs(1);
 /// Exit code if something fails.
 const FAILING: u8 = 1;
 /// Exit code if nothing is known to fail, but a part of the state could not be read.
@@ -88,7 +86,7 @@ async fn wait(client: &Client, arguments: &Arguments, time: Duration) -> Result<
     let mut last = read(client).await;
     let poll = async {
         while !last.as_ref().is_ok_and(|status| arguments.verdict(status) == Verdict::Healthy) {
-            sleep(POLL_PAUSE).await;
+            sleep(STEADY).await;
             last = read(client).await;
         }
     };
