@@ -6,7 +6,7 @@ use crate::host::Keeper;
 use lictor_catalog::{Rotation, Secret, Text};
 use lictor_cluster::{Cluster, DatacenterError};
 use lictor_gossip::{Operation, Pool, PoolEnded};
-use lictor_io::net::tls::Tls;
+use lictor_io::{driver::Driver, net::tls::Tls};
 use lictor_rpc as rpc;
 
 /// The parts of a running agent.
@@ -47,6 +47,10 @@ impl Context {
     /// Returns the name of the datacenter of this agent.
     pub(crate) fn datacenter(&self) -> &Text {
         &self.cluster.identity().datacenter
+    }
+
+    pub(crate) fn driver(&self, name: &'static str) -> Driver {
+        Driver::new(self.cluster.supervisor(), name)
     }
 
     pub(crate) fn is_in_primary(&self) -> bool {

@@ -14,7 +14,7 @@ use crate::{
     },
     seed::Seed,
     server::{
-        accepted::{follow_hosts, follow_roots},
+        accepted::{follow_hosts, follow_keys, follow_roots},
         ephemeral, first,
         lead::lead,
         missing_datacenters,
@@ -37,11 +37,7 @@ pub fn start(
     let settings = context.tls.current().settings().auto_encrypt.clone();
     match context.cluster.raft() {
         Some(raft) if settings.allows => {
-            spawn_until(
-                tasks,
-                stop,
-                follow_roots(raft.clone(), context.datacenter().clone(), context.tls.clone()),
-            );
+            spawn_until(tasks, stop, follow_roots(context.clone(), raft.clone()));
         }
         None if settings.requests => spawn_until(tasks, stop, keep_valid::<AutoEncrypt>(context.clone())),
         _ => {}
@@ -69,7 +65,7 @@ pub fn start(
         }
     }
     let Some(server) = context.cluster.server().filter(|_| context.cluster.acls().is_some()) else { return };
-    spawn_until(tasks, stop, follow_hosts(server.raft().clone(), context.tls.clone()));
+    spawn_until(tasks, stop, follow_hosts(context.clone(), server.raft().clone()));
     if settings.is_invited {
         spawn_until(tasks, stop, first::run(context.clone(), server.clone(), seed, storing));
         spawn_until(tasks, stop, removed_servers::mark_as_left(context.clone(), server.raft().clone()));
@@ -79,6 +75,6 @@ pub fn start(
     if let Some(keeper) = &context.keeper {
         spawn_until(tasks, stop, lead(context.clone(), keeper.clone(), server.clone()));
         spawn_until(tasks, stop, call_missing(context.clone(), server.raft().clone()));
-        spawn_until(tasks, stop, keeper.clone().follow_keys(server.raft().clone()));
+        spawn_until(tasks, stop, follow_keys(context.clone(), keeper.clone(), server.raft().clone()));
     }
 }

@@ -1,7 +1,7 @@
 //! The key and the current secrets of this host, as the tasks of an agent share them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
@@ -11,7 +11,7 @@ use std::{
 use rustls::pki_types::CertificateDer;
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -22,7 +22,7 @@ use super::{
     stored::{Stored, authorities},
 };
 use crate::decide::progress::Patience;
-use lictor_catalog::{HostAgent, HostIdentity, Key, Secret, Subscribe, Table, Watcher};
+use lictor_catalog::{HostAgent, Key, Secret, Subscribe};
 use lictor_cluster::{
     AgentTokens, Identity,
     pki::{CertificateInfo, first_certificate},
@@ -33,7 +33,6 @@ use lictor_io::{
     mutex::lock,
     net::tls::{AuthorityFiles, Tls, certificate_key, is_issued_by},
 };
-use lictor_raft::Raft;
 use lictor_rpc::{HostSecrets, KeyStep};
 
 pub struct Keeper {
@@ -46,7 +45,7 @@ pub struct Keeper {
     /// The keys to which each pool changes, and how far it is.
     pub(super) pools: Mutex<[(Vec<Secret>, KeyStep); 2]>,
     pub(super) known_servers: KnownServers,
-    displaced: DisplacedKeys,
+    pub(crate) displaced: DisplacedKeys,
     /// The addresses at which servers have last called, or that members have named. The newest comes last.
     pub(super) heard: Mutex<Vec<(SocketAddr, Kind)>>,
     /// The last version of the secrets that each client agent has reported to this server as completed.
@@ -73,9 +72,6 @@ const HINTS_MAX: usize = 8;
 
 /// Maximum number of addresses of servers that a host keeps from calls and from other members. The oldest is dropped.
 const HEARD_MAX: usize = 4;
-
-/// Least time between two readings of all hosts in the catalog.
-const KEYS_PAUSE: Duration = Duration::from_millis(250);
 
 const HINT_WAIT: Duration = Duration::from_secs(8);
 
@@ -139,23 +135,6 @@ impl Keeper {
             heard.remove(0);
         }
         heard.push(server);
-    }
-
-    /// Passes the keys in the catalog of a server on to TLS and gossip. Never returns.
-    pub(crate) async fn follow_keys(self: Arc<Self>, raft: Raft) {
-        let mut watcher = Watcher::new(&raft, vec![Table::AclTokens.topic()]);
-        let key = |host: &HostIdentity| Some(host.agent.as_ref()?.key);
-        loop {
-            let catalog = raft.catalog();
-            let current: BTreeSet<_> = catalog.all_hosts().filter_map(|(_, host)| key(host)).collect();
-            let displaced: BTreeSet<_> =
-                catalog.displaced_hosts().filter_map(|(host, _)| key(host)).collect();
-            *lock(&self.displaced) = &displaced - &current;
-            self.tls.automatic().known_keys.hosts.store(current.into());
-            drop(catalog);
-            sleep(KEYS_PAUSE).await;
-            watcher.changed().await;
-        }
     }
 
     /// Returns how a pool proves and checks identities. `None` while the keys spread by gossip.

@@ -1,42 +1,61 @@
 //! Keeps current which certificates of other agents a server accepts.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 
-use crate::host::certificate::agent_id;
-use lictor_catalog::{Subscribe, Table, Text, Watcher};
-use lictor_io::net::tls::{InvitedHosts, MeshAgents, Tls};
+use crate::{context::Context, host::Keeper, host::certificate::agent_id};
+use lictor_catalog::{HostIdentity, Subscribe, Table, changes_of};
+use lictor_io::{
+    mutex::lock,
+    net::tls::{InvitedHosts, MeshAgents},
+    pace::MODERATE,
+};
 use lictor_raft::Raft;
 
 /// Makes a server accept the certificates of invited hosts, except those of removed ones.
-pub async fn follow_hosts(raft: Raft, tls: Arc<Tls>) {
-    let mut watcher = Watcher::new(&raft, vec![Table::AgentsAuthority.topic(), Table::AclTokens.topic()]);
+pub async fn follow_hosts(context: Arc<Context>, raft: Raft) {
+    let changes = changes_of(&raft, vec![Table::AgentsAuthority.topic(), Table::AclTokens.topic()]);
+    let driver = context.driver("refusing removed hosts").on(changes);
     let mut published = Default::default();
-    loop {
+    let publish = async move || {
         let catalog = raft.catalog();
-        let current =
-            (catalog.agents_authority().map(|it| it.certificate.clone()), catalog.removed_hosts().clone());
-        drop(catalog);
+        let authority = catalog.agents_authority().map(|authority| authority.certificate.clone());
+        let current = (authority, catalog.removed_hosts().clone());
         if current != published {
             let hosts = InvitedHosts::new(current.0.as_deref(), current.1.iter().copied().collect());
-            tls.change_automatic(|automatic| automatic.hosts = hosts);
+            context.tls.change_automatic(|automatic| automatic.hosts = hosts);
             published = current;
         }
-        watcher.changed().await;
-    }
+    };
+    driver.run(publish).await
+}
+
+/// Passes the keys of the hosts in the catalog on to TLS and gossip.
+pub async fn follow_keys(context: Arc<Context>, keeper: Arc<Keeper>, raft: Raft) {
+    let changes = changes_of(&raft, vec![Table::AclTokens.topic()]);
+    let driver = context.driver("reading the keys of the hosts").on(changes).resting(MODERATE);
+    let publish = async move || {
+        let catalog = raft.catalog();
+        let key = |host: &HostIdentity| Some(host.agent.as_ref()?.key);
+        let current: BTreeSet<_> = catalog.all_hosts().filter_map(|(_, host)| key(host)).collect();
+        let displaced: BTreeSet<_> = catalog.displaced_hosts().filter_map(|(host, _)| key(host)).collect();
+        *lock(&keeper.displaced) = &displaced - &current;
+        context.tls.automatic().known_keys.hosts.store(current.into());
+    };
+    driver.run(publish).await
 }
 
 /// Makes a server accept the client agents of its datacenter that have a certificate from one of the current roots.
-pub async fn follow_roots(raft: Raft, datacenter: Text, tls: Arc<Tls>) {
-    let mut watcher = Watcher::new(&raft, vec![Table::CaRoots.topic()]);
-    loop {
+pub async fn follow_roots(context: Arc<Context>, raft: Raft) {
+    let driver = context.driver("reading the roots").on(changes_of(&raft, vec![Table::CaRoots.topic()]));
+    let publish = async move || {
         let agents = raft.catalog().ca_roots().and_then(|roots| {
-            let prefix = agent_id(&roots.trust_domain, &datacenter, "").to_string();
+            let prefix = agent_id(&roots.trust_domain, context.datacenter(), "").to_string();
             let pems = roots.roots.iter().map(|root| root.root_cert.as_bytes());
             MeshAgents::new(prefix, pems.filter_map(|pem| CertificateDer::from_pem_slice(pem).ok()))
         });
-        tls.change_automatic(|automatic| automatic.agents = agents);
-        watcher.changed().await;
-    }
+        context.tls.change_automatic(|automatic| automatic.agents = agents);
+    };
+    driver.run(publish).await
 }

@@ -1,9 +1,8 @@
 //! Removes the ephemeral hosts that are gone. The leader of their datacenter sends `HostAction::Leave` on their behalf.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::time::sleep;
 
 use super::admit::{Admissions, AnswerError};
 use crate::{
@@ -12,21 +11,18 @@ use crate::{
 };
 use lictor_catalog::{Catalog, Secret, Subscribe, Text, fold_key};
 use lictor_cluster::{Server, now};
-use lictor_io::problems::Code;
+use lictor_io::{pace::SLOW, problems::Code};
 use lictor_rpc::{HostAction, HostRequest, HostResponse};
 
-/// Interval at which the leader looks at the hosts.
-const INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of removals at the same time.
 const REMOVALS_MAX: usize = 16;
 
 /// Removes hosts while this server leads. Never returns.
 pub async fn remove_when_gone(context: Arc<Context>, server: Arc<Server>) {
     let admissions = Admissions::new(context.clone(), server.clone());
-    let job = context.cluster.supervisor().job(Code::EphemeralHostsNotRemoved);
+    let driver = context.driver("removing ephemeral hosts").every(SLOW);
     let mut absences = Absences::default();
-    loop {
-        sleep(INTERVAL).await;
+    let remove_all = async move || {
         // A follower may be the one that is cut off, so the timers run only while this server leads.
         let gone: Vec<(Text, Secret)> = {
             let catalog = server.raft().catalog();
@@ -36,11 +32,10 @@ pub async fn remove_when_gone(context: Arc<Context>, server: Arc<Server>) {
                 .filter_map(|token| Some((token.host.as_ref()?.node.clone(), token.secret.clone())))
                 .collect()
         };
-        let removals = stream::iter(gone).map(Ok).try_for_each_concurrent(REMOVALS_MAX, |(node, token)| {
-            remove(&context, &admissions, node, token)
-        });
-        job.report(&removals.await);
-    }
+        let remove_one = |(node, token)| remove(&admissions, node, token);
+        stream::iter(gone).map(Ok).try_for_each_concurrent(REMOVALS_MAX, remove_one).await
+    };
+    driver.reporting(Code::EphemeralHostsNotRemoved).run(remove_all).await
 }
 
 fn sightings(context: &Context, catalog: &Catalog) -> Vec<Sighting> {
@@ -53,14 +48,9 @@ fn sightings(context: &Context, catalog: &Catalog) -> Vec<Sighting> {
     hosts.collect()
 }
 
-async fn remove(
-    context: &Context,
-    admissions: &Admissions,
-    node: Text,
-    token: Secret,
-) -> Result<(), AnswerError> {
+async fn remove(admissions: &Admissions, node: Text, token: Secret) -> Result<(), AnswerError> {
     let request = HostRequest { action: HostAction::Leave { token }, origin: None, id: None };
-    match admissions.answer(request, context.cluster.identity().advertise).await? {
+    match admissions.answer(request, admissions.context.cluster.identity().advertise).await? {
         HostResponse::Withdrawn => {
             tracing::info!(%node, "removed an ephemeral host");
             Ok(())

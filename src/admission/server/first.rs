@@ -9,17 +9,22 @@ use tokio::{
 };
 use tokio_util::sync::DropGuard;
 
+use super::admit::{self, AnswerError};
 use crate::context::Context;
 use crate::seed::{SEED_FILE, SNAPSHOT_FILE, Seed};
-use lictor_catalog::{Command, HostWrite, NewHost, Subscribe};
+use lictor_catalog::{HostWrite, NewHost, Subscribe, Table, wait_until};
 use lictor_cluster::{Server, unix_nanos};
-use lictor_io::{atomic_file, plain_text, problems::Code, random, task::spawn_blocking};
+use lictor_io::{
+    atomic_file,
+    pace::{PATIENT_RETRIES, SLOW},
+    plain_text,
+    problems::Code,
+    random,
+    task::spawn_blocking,
+};
 
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Time for which the tasks of the agent wait for its token. After that, they report its absence.
 const TOKEN_WAIT: Duration = Duration::from_secs(10);
-/// Interval at which the leader compares its gossip key with the stored one.
-const KEY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Completes a new datacenter if there is a seed, and then stores each new gossip key. Drops `storing` in
 /// between. Never returns.
@@ -27,33 +32,32 @@ pub async fn run(context: Arc<Context>, server: Arc<Server>, seed: Option<Seed>,
     if let (Some(seed), Some(data_dir)) = (seed, &context.data_dir) {
         let job = context.cluster.supervisor().job(Code::DatacenterIncomplete);
         server.wait_for_datacenter_id().await;
-        for attempt in 1.. {
+        for attempt in 0.. {
             let Err(error) = create(&context, &server, &seed, data_dir).await else { break };
             job.failed(error);
-            sleep(RETRY_PAUSE * attempt.min(100)).await;
+            sleep(PATIENT_RETRIES.pause(attempt)).await;
         }
         // Another datacenter copies the token from the primary one.
-        let has_token = async {
-            while server.raft().catalog().token_by_secret(&context.cluster.tokens().own().0).is_none() {
-                sleep(RETRY_PAUSE).await;
-            }
-        };
+        let has_token = wait_until(server.raft(), vec![Table::AclTokens.topic()], |catalog| {
+            catalog.token_by_secret(&context.cluster.tokens().own().0).map(drop)
+        });
         let _is_reported_later = timeout(TOKEN_WAIT, has_token).await;
     }
     drop(storing);
-    loop {
-        sleep(KEY_INTERVAL).await;
-        let Some(stored) = server.raft().catalog().agents_authority().map(|it| it.gossip_key.clone()) else {
-            continue;
-        };
-        if server.raft().is_leader()
-            && context.is_in_primary()
-            && let Ok(key) = context.gossip_key().await
-            && key != stored
-        {
-            let _is_repeated_later = propose(&server, HostWrite::SetGossipKey(key)).await;
-        }
+    let driver = context.driver("storing the gossip key").every(SLOW);
+    driver.run(async move || store_gossip_key(&context, &server).await).await
+}
+
+async fn store_gossip_key(context: &Context, server: &Server) -> Result<(), AnswerError> {
+    let stored = server.raft().catalog().agents_authority().map(|authority| authority.gossip_key.clone());
+    if stored.is_none() || !server.raft().is_leader() || !context.is_in_primary() {
+        return Ok(());
     }
+    let key = context.gossip_key().await?;
+    if Some(&key) == stored.as_ref() {
+        return Ok(());
+    }
+    admit::propose(server, HostWrite::SetGossipKey(key)).await
 }
 
 /// Restores the snapshot, stores the authority and the token, and deletes the seed. Each step can be repeated.
@@ -92,7 +96,5 @@ async fn create(context: &Context, server: &Server, seed: &Seed, data_dir: &Path
 }
 
 async fn propose(server: &Server, write: HostWrite) -> Result<(), String> {
-    let reply =
-        server.propose_as_leader(Command::Host(write.into())).await.map_err(|error| error.to_string())?;
-    reply.map(drop).map_err(|refusal| refusal.to_string())
+    admit::propose(server, write).await.map_err(|error| error.to_string())
 }

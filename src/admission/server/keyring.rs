@@ -9,12 +9,11 @@ use super::admit::Admissions;
 use crate::{context::Context, host::Keeper};
 use lictor_catalog::Secret;
 use lictor_gossip::{Kind, Operation, Pool, Refusal, Report};
+use lictor_io::pace::MODERATE;
 use lictor_rpc::{HostAction, HostOrigin, HostRequest, HostResponse, KeyStep, KeyringChange};
 
 /// Time in which the members must have the change. Another datacenter waits 30 s for the response of this one.
 const MEMBERS_WAIT: Duration = Duration::from_secs(20);
-
-const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Stores a change if this is the primary datacenter, which gets each such request. Then returns a report for each pool, once
 /// its living members have the change.
@@ -68,7 +67,7 @@ async fn wait_for_members(
         } else if Instant::now() >= deadline {
             return Err("this server has not received the change from the primary datacenter".into());
         }
-        sleep(INTERVAL).await;
+        sleep(MODERATE).await;
     }
 }
 

@@ -6,10 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::time::{sleep, timeout};
-
 use super::{
-    admit::{now_or_latest, propose},
+    admit::{AnswerError, now_or_latest, propose},
     overview::Overview,
 };
 use crate::{
@@ -22,14 +20,12 @@ use crate::{
 };
 use lictor_catalog::{
     AclRow, AclWrite, Catalog, Command, HostWrite, RotationStep, SecretsWrite, SharedSecrets, Subscribe,
-    Table, Watcher,
+    Table, changes_of,
 };
 use lictor_cluster::{Server, now};
 use lictor_gossip::{Kind, Status};
-use lictor_io::{problems::Code, random};
+use lictor_io::{pace::STEADY, problems::Code, random};
 use lictor_rpc::KeyStep;
-
-const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time for one step of a rotation, after which it is a problem.
 const STEP_TIME_MAX: Duration = Duration::from_secs(120);
@@ -39,67 +35,54 @@ const NAMES_MAX: usize = 10;
 
 /// Does these duties while this server leads. Never returns.
 pub async fn lead(context: Arc<Context>, keeper: Arc<Keeper>, server: Arc<Server>) {
-    let (raft, supervisor) = (server.raft(), context.cluster.supervisor());
-    let [writes, unmanaged, stuck] =
-        [Code::SecretsNotReplaced, Code::GossipKeyUnmanaged, Code::RotationStuck]
-            .map(|code| supervisor.job(code));
-    let mut watcher = Watcher::new(raft, vec![Table::AgentsAuthority.topic()]);
+    let unmanaged = context.cluster.supervisor().job(Code::GossipKeyUnmanaged);
+    let stuck = context.cluster.supervisor().job(Code::RotationStuck);
+    let changes = changes_of(server.raft(), vec![Table::AgentsAuthority.topic()]);
+    let driver = context.driver("replacing secrets").on(changes).every(STEADY);
     let mut step_since = (Default::default(), now());
-    loop {
-        let _is_written = timeout(INTERVAL, watcher.changed()).await;
-        let catalog = raft.catalog();
-        let leads_primary = raft.is_leader() && context.is_in_primary();
-        let shared = catalog.agents_authority().map(|it| &it.shared).filter(|_| leads_primary);
-        let overview = || Overview::new(&context, &catalog);
+    let advance = async move || {
+        let catalog = server.raft().catalog();
+        let leads_primary = server.raft().is_leader() && context.is_in_primary();
+        let leads_secondary = server.raft().is_leader() && !context.is_in_primary();
+        let shared = catalog.agents_authority().map(|authority| &authority.shared).filter(|_| leads_primary);
 
+        // Report what keeps the secrets from changing.
         let obstacles = match shared {
-            Some(shared) if !shared.are_managed() => overview().obstacles(),
-            None if raft.is_leader()
-                && !context.is_in_primary()
-                && !keeper.are_keys_managed()
-                && keeper.newest_token().is_some() =>
-            {
+            Some(shared) if !shared.are_managed() => Overview::new(&context, &catalog).obstacles(),
+            None if leads_secondary && !keeper.are_keys_managed() && keeper.newest_token().is_some() => {
                 vec!["the hosts that `lictor status` names in the primary datacenter".into()]
             }
             _ => Vec::new(),
         };
         unmanaged.report(&if obstacles.is_empty() { Ok(()) } else { Err(shorten(&obstacles)) });
         unmanaged.escalate();
-        let is_stuck = shared.is_some_and(|shared| is_stuck(shared, &mut step_since));
-        stuck.report(&if is_stuck {
-            Err(format!("it is at the step {:?}", catalog.rotation().step))
-        } else {
-            Ok(())
-        });
-
-        if shared.is_some() && replace_deleted_token(&context, &server, &catalog).await {
-            continue;
+        match shared.filter(|shared| is_stuck(shared, &mut step_since)) {
+            Some(shared) => stuck.failed(format!("it is at the step {:?}", shared.rotation.step)),
+            None => stuck.succeeded(),
         }
-        let write = match shared {
-            Some(shared) if has_keys(&context, &keeper, shared) && needs_new_key(&catalog, shared) => {
+
+        // Write the next step.
+        if shared.is_some() && replace_deleted_token(&context, &server, &catalog).await {
+            return Ok::<(), AnswerError>(());
+        }
+        let is_awaiting = || !Overview::new(&context, &catalog).obstacles().is_empty();
+        let write = match shared.filter(|shared| has_keys(&context, &keeper, shared)) {
+            Some(shared) if needs_new_key(&catalog, shared) => {
                 Some(SecretsWrite::ChangeKey { secret: new_seed(random::id), now: now_or_latest() })
             }
-            Some(shared) if has_keys(&context, &keeper, shared) => {
-                next_write(shared, || !overview().obstacles().is_empty(), now_or_latest(), random::id)
-            }
-            None if raft.is_leader() && !context.is_in_primary() => {
-                step_to_store(&context, &keeper, &catalog)
-            }
-            _ => None,
+            Some(shared) => next_write(shared, is_awaiting, now_or_latest(), random::id),
+            None if leads_secondary => step_to_store(&context, &keeper, &catalog),
+            None => None,
         };
-        let Some(write) = write else {
-            writes.succeeded();
-            continue;
-        };
+        let Some(write) = write else { return Ok(()) };
         let is_key_change = matches!(write, SecretsWrite::ChangeKey { .. });
-        let result = propose(&server, HostWrite::Secrets(write)).await;
-        writes.report(&result);
-        match result {
-            Ok(()) if is_key_change => tracing::info!("replacing the gossip keys of all datacenters"),
-            Ok(()) => {}
-            Err(_) => sleep(INTERVAL).await,
+        propose(&server, HostWrite::Secrets(write)).await?;
+        if is_key_change {
+            tracing::info!("replacing the gossip keys of all datacenters");
         }
-    }
+        Ok(())
+    };
+    driver.reporting(Code::SecretsNotReplaced).run(advance).await
 }
 
 /// Returns whether this server has completed the last change. Otherwise hosts could miss a key that others still use.

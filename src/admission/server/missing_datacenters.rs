@@ -1,22 +1,18 @@
 //! Reports the invited datacenters that gossip does not know at all, as after a restore of the primary one.
 
-use std::{sync::Arc, time::Duration};
-
-use tokio::time::sleep;
+use std::sync::Arc;
 
 use crate::context::Context;
 use lictor_catalog::Subscribe;
-use lictor_io::{problems::Code, supervisor::Cause};
+use lictor_io::{pace::SLOW, problems::Code, supervisor::Cause};
 use lictor_raft::Raft;
-
-const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reports them while this server leads the primary datacenter. Never returns in that datacenter.
 pub async fn report(context: Arc<Context>, raft: Raft) {
-    let Some(wan) = context.wan_pool.as_ref().filter(|_| context.is_in_primary()) else { return };
+    let Some(wan) = context.wan_pool.clone().filter(|_| context.is_in_primary()) else { return };
     let job = context.cluster.supervisor().job(Code::DatacenterNotJoined);
-    loop {
-        sleep(INTERVAL).await;
+    let driver = context.driver("looking for datacenters").on_change(wan.members()).every(SLOW);
+    let compare = async move || {
         let (catalog, members) = (raft.catalog(), wan.members().borrow().clone());
         let missing = catalog.invited_datacenters().filter(|name| {
             let is_known = *name == context.datacenter()
@@ -24,5 +20,6 @@ pub async fn report(context: Arc<Context>, raft: Raft) {
             raft.is_leader() && !is_known && catalog.has_invited_server(name)
         });
         job.set(missing.map(|name| (name.to_string(), Cause::new(format!("datacenter {name}")))).collect());
-    }
+    };
+    driver.run(compare).await
 }

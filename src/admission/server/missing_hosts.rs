@@ -1,9 +1,9 @@
 //! Calls the invited hosts that this server misses. They may know neither the gossip key nor the address of any server.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc};
 
 use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::{
     context::Context,
@@ -11,21 +11,22 @@ use crate::{
 };
 use lictor_catalog::{Catalog, Subscribe, fold_key};
 use lictor_gossip::Status;
+use lictor_io::pace::SLOW;
 use lictor_raft::Raft;
 
-const INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of missing hosts that a server calls at once. If there are more, each round chooses others.
 const CALLS_MAX: usize = 64;
 
 /// Calls them while this server leads, or while none does. Never returns.
 pub async fn call_missing(context: Arc<Context>, raft: Raft) {
-    loop {
-        sleep(INTERVAL).await;
+    let driver = context.driver("calling missing hosts").every(SLOW);
+    let call_some = async move || {
         if raft.is_leader() || raft.leader().is_none() {
             let chosen = fastrand::choose_multiple(missing(&context, &raft.catalog()), CALLS_MAX);
             join_all(chosen.into_iter().map(|member| timeout(VISIT_WAIT, call(&context, member)))).await;
         }
-    }
+    };
+    driver.run(call_some).await
 }
 
 /// Returns their last addresses for gossip. The primary datacenter adds the servers of the others.

@@ -19,11 +19,16 @@ use crate::{
     context::Context,
     decide::remove::{removed_server_names, removed_servers},
 };
-use lictor_catalog::{Subscribe, Table, Text, Watcher, fold_key};
+use lictor_catalog::{Subscribe, Table, Text, changes_of, fold_key};
 use lictor_cluster::ServerView;
 use lictor_gossip::{Members, Status};
 use lictor_io::{
-    atomic_file, backoff::Backoff, net::tls::InvitedHosts, problems::Code, task::spawn_blocking,
+    atomic_file,
+    backoff::Backoff,
+    net::tls::InvitedHosts,
+    pace::{LOCAL_RETRIES, QUICK, SLOW},
+    problems::Code,
+    task::spawn_blocking,
 };
 use lictor_raft::Raft;
 use lictor_rpc::{HostAction, HostRequest, HostResponse};
@@ -35,10 +40,6 @@ type Removed = BTreeSet<Uuid>;
 const TAG: &str = "lictor_removed";
 /// Name of the file with the list in the data directory of a client agent.
 const FILE: &str = "removed-servers.json";
-/// Least time between two comparisons on a server. Each reads all removed hosts.
-const ANNOUNCE_PAUSE: Duration = Duration::from_millis(200);
-/// Interval at which the leader looks for removed servers among the failed members.
-const FAILED_INTERVAL: Duration = Duration::from_secs(10);
 const SERVER_WAIT: Duration = Duration::from_secs(4);
 /// Maximum number of requests at the same time.
 const REQUESTS_MAX: usize = 8;
@@ -46,28 +47,31 @@ const RETRIES: Backoff = Backoff::doubling(Duration::from_millis(500), Duration:
 
 /// Keeps the digest in the gossip tag of this server current. Never returns.
 pub async fn announce(context: Arc<Context>, raft: Raft) {
-    let (mut watcher, mut announced) = (Watcher::new(&raft, vec![Table::AclTokens.topic()]), None);
-    loop {
+    let changes = changes_of(&raft, vec![Table::AclTokens.topic()]);
+    let driver = context.driver("announcing removed servers").on(changes).resting(QUICK);
+    let mut announced = None;
+    let announce = async move || {
         let removed = removed_servers(&raft.catalog(), context.datacenter());
         let current = (!removed.is_empty()).then(|| digest(&removed));
-        // Tags have a size limit, and a health report may fill it for a while. Setting the tag is then repeated.
-        if current == announced || context.pool.set_tag(TAG.into(), current.clone()).await == Ok(Ok(())) {
-            announced = current;
-            watcher.changed().await;
+        // Tags have a size limit, and a health report may fill it for a while.
+        if current != announced && context.pool.set_tag(TAG.into(), current.clone()).await != Ok(Ok(())) {
+            return Err("gossip has not accepted the tag");
         }
-        sleep(ANNOUNCE_PAUSE).await;
-    }
+        announced = current;
+        Ok(())
+    };
+    driver.retrying(LOCAL_RETRIES).run(announce).await
 }
 
 /// Marks removed servers as left while this server leads. A host that was cut off during their removal brings them back as
 /// failed members. Never returns.
 pub async fn mark_as_left(context: Arc<Context>, raft: Raft) {
     let view = ServerView::new(context.pool.members());
-    loop {
-        sleep(FAILED_INTERVAL).await;
+    let driver = context.driver("marking removed servers as left").every(SLOW);
+    let mark = async move || {
         let servers = view.get();
         if !raft.is_leader() || servers.values().all(|server| server.status != Status::Failed) {
-            continue;
+            return;
         }
         for (datacenter, node) in removed_server_names(&raft.catalog()) {
             let is_failed =
@@ -76,7 +80,8 @@ pub async fn mark_as_left(context: Arc<Context>, raft: Raft) {
                 let _may_be_gone = context.pool.force_leave(&node, false).await;
             }
         }
-    }
+    };
+    driver.run(mark).await
 }
 
 /// Makes a client agent refuse the servers in its saved list at once. The returned future extends that list until gossip ends.

@@ -13,7 +13,10 @@ use lictor_cluster::{
     Identity,
     pki::{CertificateInfo, SpiffeId, create_request},
 };
-use lictor_io::{backoff::Backoff, clock};
+use lictor_io::{
+    clock,
+    pace::{PATIENT_RETRIES, poll},
+};
 use lictor_rpc::{CallError, EnrollRequest};
 
 /// Gets certificates from the authority of the mesh.
@@ -26,11 +29,7 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Source for AutoEncrypt {
     const FILE: &'static str = "auto-encrypt.pem";
-    const RETRIES: Retries = Retries {
-        backoff: Backoff::doubling(Duration::from_millis(250), Duration::from_secs(30)).with_jitter(0.5, 1.0),
-        restart_after_change: true,
-        quiet: 0,
-    };
+    const RETRIES: Retries = Retries { backoff: PATIENT_RETRIES, restart_after_change: true, quiet: 0 };
     const MESSAGES: Messages = Messages {
         rejected: "auto_encrypt: a server rejects the certificate of this agent; requesting a new one",
         not_signed: "auto_encrypt: no server has signed the certificate of this agent",
@@ -103,9 +102,7 @@ async fn outdated_by_clock(info: &CertificateInfo) {
     if is_outdated() {
         sleep(WRONG_CLOCK_PAUSE).await;
     }
-    while !is_outdated() {
-        sleep(CLOCK_INTERVAL).await;
-    }
+    poll(CLOCK_INTERVAL, is_outdated).await;
 }
 
 pub fn agent_id(trust_domain: &str, datacenter: &str, node: &str) -> SpiffeId {

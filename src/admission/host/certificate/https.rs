@@ -17,14 +17,12 @@ use lictor_cluster::{
     data_dir::HTTPS_CERTIFICATE_FILE,
     pki::{CertificateInfo, first_certificate, key_pem, new_key, parse_certificate, request_pem},
 };
-use lictor_io::{backoff::Backoff, clock, net::tls::Automatic};
+use lictor_io::{backoff::Backoff, clock, net::tls::Automatic, pace::SLOW};
 use lictor_rpc::{HostAction, HostOrigin, HostRequest, HostResponse, HttpsRequest};
 
 /// Gets certificates for HTTPS from the authority of the invited agents.
 pub struct Https;
 
-/// Interval at which the wall clock is compared with the end of the certificate.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which a certificate without an address is replaced. The other agent at that address may be gone.
 const ADDRESS_PAUSE: Duration = Duration::from_secs(5 * 60);
 
@@ -136,7 +134,7 @@ impl Source for Https {
                 || !is_due(end_secs))
             && (has_address || start.elapsed() < ADDRESS_PAUSE)
         {
-            if timeout(CHECK_INTERVAL, changes.changed()).await.is_ok() {
+            if timeout(SLOW, changes.changed()).await.is_ok() {
                 is_current = keeper.has_current_issuer(certificate);
             }
         }

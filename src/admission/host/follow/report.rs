@@ -3,7 +3,7 @@
 //! Gossip would carry each report to every host, which would have to verify it. It is therefore used only if a server does not
 //! confirm the report.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
@@ -14,9 +14,7 @@ use crate::{
 };
 use lictor_cluster::ServerView;
 use lictor_gossip::Status;
-
-/// Time after which a server that has started in the meantime gets the report.
-const INTERVAL: Duration = Duration::from_secs(1);
+use lictor_io::pace::STEADY;
 
 /// Reports each number in `completed`, which is `None` outside a rotation. Returns once its sender is gone.
 pub(super) async fn report(fetcher: Fetcher, mut completed: watch::Receiver<Option<u64>>) {
@@ -56,7 +54,7 @@ async fn report_to_servers(fetcher: &Fetcher, number: u64) {
             return;
         }
         confirmed = current;
-        sleep(INTERVAL).await;
+        sleep(STEADY).await;
     }
 }
 
@@ -64,6 +62,6 @@ async fn report_to_servers(fetcher: &Fetcher, number: u64) {
 async fn set_tag(fetcher: &Fetcher, progress: Option<Progress>) {
     let text = || progress.map(|progress| progress.to_string().into());
     while let Ok(Err(_)) = fetcher.context.pool.set_tag(TAG.into(), text()).await {
-        sleep(INTERVAL).await;
+        sleep(STEADY).await;
     }
 }
