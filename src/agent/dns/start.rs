@@ -3,25 +3,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use lictor_cluster::Cluster;
 use lictor_dns::{CatalogState, Published};
+use lictor_io::pace::{RAPID, poll};
 use lictor_raft::Raft;
 
 /// Longest time for which a starting agent waits for a current catalog. It answers from the stored one after that.
 const CATALOG_WAIT: Duration = Duration::from_secs(2);
-const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Cancels `serves` once the agent can answer, or has waited long enough.
 pub async fn open_when_ready(cluster: Arc<Cluster>, published: Published, serves: CancellationToken) {
-    let is_ready = async {
-        while !can_answer(&cluster, &published) {
-            sleep(CHECK_INTERVAL).await;
-        }
-    };
-    let _is_late = timeout(CATALOG_WAIT, is_ready).await;
+    let _is_late = timeout(CATALOG_WAIT, poll(RAPID, || can_answer(&cluster, &published))).await;
     serves.cancel();
 }
 

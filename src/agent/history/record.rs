@@ -8,11 +8,11 @@ use super::{catalog_changes::CatalogChanges, latest::History, server_contact::Se
 use lictor_api::http::AgentEvent;
 use lictor_catalog::{Topic, Watcher, fold_key};
 use lictor_cluster::{Cluster, local::Registrations};
+use lictor_io::pace::RAPID;
 use lictor_raft::{Leadership, Raft};
 
 /// Minimum time between two comparisons of the catalog. Changes in between are collected.
 const INTERVAL: Duration = Duration::from_secs(1);
-const COMPLETION_POLL: Duration = Duration::from_millis(20);
 /// Interval at which an agent without servers checks whether one responds again.
 const CONTACT_POLL: Duration = Duration::from_secs(10);
 
@@ -59,7 +59,7 @@ async fn wait_until_complete(raft: &Raft) {
     while leadership.wait_for(|leadership| *leadership != Leadership::None).await.is_ok()
         && !raft.is_complete()
     {
-        sleep(COMPLETION_POLL).await;
+        sleep(RAPID).await;
     }
 }
 

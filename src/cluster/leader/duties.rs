@@ -8,7 +8,7 @@ use std::{
 use tokio::{
     sync::{oneshot, watch},
     task::JoinSet,
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -35,6 +35,7 @@ use crate::{proxy_streams::ProxyStreams, tokens::acls::AclSettings};
 use lictor_catalog::{ANONYMOUS, Subscribe, VirtualRange};
 use lictor_gossip::Members;
 use lictor_io::{
+    pace::{RAPID, poll},
     supervisor::Supervisor,
     task::{SpawnBoxed, spawn_until},
 };
@@ -71,8 +72,6 @@ enum Role {
     Leader { term: u64 },
 }
 
-/// Interval at which a follower checks whether it has caught up with a new leader.
-const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a new datacenter waits for its first ACL token before it counts as ready.
 const ACLS_WAIT: Duration = Duration::from_secs(5);
 /// How long a new datacenter waits for its certificate authority before it counts as ready.
@@ -256,7 +255,5 @@ impl Duties {
 /// Waits until the catalog of this server contains all writes that were confirmed before it found the leader. A
 /// server whose disk is full or hangs cannot catch up, and must still send its own registrations to the leader.
 async fn caught_up(raft: &Raft) {
-    while !raft.fresh().load(Ordering::Acquire) && !raft.cannot_follow() {
-        sleep(CATCH_UP_INTERVAL).await;
-    }
+    poll(RAPID, || raft.fresh().load(Ordering::Acquire) || raft.cannot_follow()).await;
 }

@@ -3,10 +3,7 @@
 //! Each is a check of its own. So it ends no session, and its removal restores what the host has written itself. The
 //! leader removes it when the report changes, and so does the anti-entropy of a host that reaches the servers again.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, time::Instant};
 
 use futures_util::future::join_all;
 use imbl::ordmap::DiffItem;
@@ -16,7 +13,7 @@ use super::term::Term;
 use crate::{agent_node::is_of_agent, now};
 use lictor_catalog::{Catalog, Check, Command, HealthReport, Key, NodeEntry, Op, RowVerb, Subscribe};
 use lictor_gossip::{Member, Members, Pool, Status};
-use lictor_io::{clock::next_round, health_timers::REPORT_WAIT};
+use lictor_io::{driver::Run, health_timers::REPORT_WAIT, pace::STEADY};
 
 /// Decides what to write. It does no I/O.
 #[derive(Default)]
@@ -26,26 +23,24 @@ struct ReportedFailures {
     watched: BTreeMap<Key, Option<Instant>>,
 }
 
-const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of checks in one write for a report. Further ones follow in the next write.
 const CHECKS_MAX: usize = 512;
 /// Maximum number of hosts that are written at once. Further ones follow in the next round.
 const HOSTS_MAX: usize = 128;
 
-/// Keeps the checks for reports current, until gossip ends.
-pub async fn write_reports(term: Term, mut members: watch::Receiver<Members>, pool: Pool) {
+/// Keeps the checks for reports current. Never returns.
+pub async fn write_reports(term: Term, members: watch::Receiver<Members>, pool: Pool) {
+    let driver = term.driver("writing reported failures").on_change(members.clone()).resting(STEADY);
     let mut failures = ReportedFailures::default();
-    loop {
-        next_round(COMPARE_INTERVAL).await;
+    let write = async move || {
         let are_signed = pool.requires_proofs().await;
-        failures.follow(members.borrow_and_update().clone());
+        failures.follow(members.borrow().clone());
         let commands = failures.next_commands(&term.catalog(), are_signed, now());
         // After a failed write, the difference remains.
         join_all(commands.into_iter().map(|command| term.propose(command))).await;
-        if failures.watched.is_empty() && members.changed().await.is_err() {
-            return;
-        }
-    }
+        if failures.watched.is_empty() { Run::Done } else { Run::Again(STEADY) }
+    };
+    driver.run(write).await
 }
 
 impl ReportedFailures {

@@ -17,6 +17,7 @@ use super::{
 use crate::{clock::now, proxy_streams::ProxyStreams, server_member::server_members};
 use lictor_catalog::{Subscribe, Text, Topic, Watcher};
 use lictor_gossip::Members;
+use lictor_io::pace::STEADY;
 use lictor_raft::{ProposeError, Raft};
 use lictor_rpc as rpc;
 use lictor_rpc::StreamList;
@@ -38,8 +39,6 @@ struct Reported {
     proxies: AHashSet<Uuid>,
 }
 
-/// Pause between two rounds. It limits how often the servers are asked and the catalog is read.
-const INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for the streams of a server that has failed in gossip. It may still respond to the leader.
 const FAILED_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of commands that are written at the same time.
@@ -90,7 +89,7 @@ impl StreamChecksTask {
                 }
             }
             is_new_leader = false;
-            sleep(INTERVAL).await;
+            sleep(STEADY).await;
         }
     }
 

@@ -5,6 +5,7 @@ use std::{mem::discriminant, sync::Arc};
 use crate::agreed_date::AgreedDate;
 use lictor_catalog::{Catalog, Command, Key, Reply, Subscribe, Subscription, Topic, fold};
 use lictor_io::{
+    driver::Driver,
     problems::Code,
     supervisor::{Job, Supervisor},
     task::spawn,
@@ -51,6 +52,10 @@ impl Term {
     /// Returns a job for a duty that can fail in other ways than by a write.
     pub fn job(&self, code: Code) -> Job {
         self.supervisor.job(code)
+    }
+
+    pub(crate) fn driver(&self, name: &'static str) -> Driver {
+        Driver::new(&self.supervisor, name)
     }
 
     /// Returns the current leadership. `None` if this server does not lead.

@@ -7,15 +7,15 @@ use tokio::time::sleep;
 use super::term::Term;
 use crate::clock::unix_nanos;
 use lictor_catalog::{
-    AclRefusal, AclWrite, Bootstrap, Command, Refusal, Reply, Secret, Subscribe, Table, Topic, Watcher,
+    AclRefusal, AclWrite, Bootstrap, Command, Refusal, Reply, Secret, Subscribe, Table, Topic, changes_of,
 };
-use lictor_io::random;
+use lictor_io::{
+    driver::Run,
+    pace::{QUICK, STEADY},
+    random,
+};
 use lictor_raft::ProposeError;
 
-/// Minimum time between two commands, so that tokens that expire at about the same time are deleted together.
-const PAUSE: Duration = Duration::from_secs(1);
-/// Interval at which a command is proposed again until all servers understand it.
-const VERSION_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum time until the clock is read again, because it can jump.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -45,27 +45,22 @@ async fn create_initial_token(term: &Term, secret: Secret) {
 /// Deletes tokens when they expire, if most voters agree on the date.
 /// With `only_local`, the primary datacenter deletes the global ones.
 pub async fn delete_expired_tokens(term: Term, only_local: bool) {
-    let mut watcher = Watcher::new(&term, vec![Topic::Acl(Table::AclTokens), Topic::Everything]);
-    loop {
+    let changes = changes_of(&term, vec![Topic::Acl(Table::AclTokens), Topic::Everything]);
+    // Tokens that expire at about the same time are deleted together.
+    let driver = term.driver("deleting expired tokens").on(changes).resting(STEADY);
+    let delete = async move || {
         let now = now();
-        match time_until(term.catalog().next_token_expiry(only_local), now) {
-            None => drop(watcher.changed().await),
-            Some(Duration::ZERO) if !term.confirms((now / 1_000_000_000).cast_signed()) => {}
-            Some(Duration::ZERO) => {
-                let expire = AclWrite::ExpireTokens { now, only_local };
-                if let Err(refusal) = propose(&term, Command::Acl(expire)).await {
-                    tracing::error!(%refusal, "cannot delete the expired tokens");
-                }
-            }
-            Some(wait) => {
-                tokio::select! {
-                    _ = watcher.changed() => {}
-                    () = sleep(wait) => {}
-                }
+        let wait = time_until(term.catalog().next_token_expiry(only_local), now);
+        if wait == Some(Duration::ZERO) && term.confirms((now / 1_000_000_000).cast_signed()) {
+            let expire = AclWrite::ExpireTokens { now, only_local };
+            // The term reports writes that keep failing.
+            if let Ok(Err(refusal)) = term.propose(Command::Acl(expire)).await {
+                tracing::error!(%refusal, "cannot delete the expired tokens");
             }
         }
-        sleep(PAUSE).await;
-    }
+        wait.map_or(Run::Done, Run::Again)
+    };
+    driver.run(delete).await
 }
 
 /// Writes a command, and repeats it until its result is known. Never returns if this server is no longer the leader,
@@ -76,7 +71,7 @@ pub async fn propose(term: &Term, command: Command) -> Reply {
             Ok(reply) => return reply,
             Err(error) => tracing::warn!(%error, "failed to maintain the ACL tokens, will retry"),
         }
-        sleep(PAUSE).await;
+        sleep(STEADY).await;
     }
 }
 
@@ -86,7 +81,7 @@ pub async fn try_propose(term: &Term, command: &Command) -> Result<Reply, Propos
         match term.propose(command.clone()).await {
             Err(ProposeError::NoLeader) => std::future::pending().await,
             // The leader of a new datacenter does not know yet which commands the other servers understand.
-            Err(ProposeError::Unsupported) => sleep(VERSION_INTERVAL).await,
+            Err(ProposeError::Unsupported) => sleep(QUICK).await,
             result => return result,
         }
     }

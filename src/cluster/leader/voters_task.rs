@@ -26,6 +26,7 @@ use lictor_catalog::{Autopilot, Command, SetAutopilot, Subscribe, Target, Text, 
 use lictor_gossip::{Members, Pool, Status};
 use lictor_io::{
     mutex::lock,
+    pace::STEADY,
     problems::Code,
     random,
     supervisor::{Cause, Job},
@@ -51,9 +52,6 @@ pub struct VotersTask {
     /// The block `autopilot` in the configuration of this server, if there is one.
     pub configured: Arc<OnceLock<Autopilot>>,
 }
-
-/// Pause after a failed change.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl VotersTask {
     /// Runs until `ended`, which is the end of this leadership.
@@ -99,7 +97,7 @@ impl VotersTask {
             if let Err(error) = raft.complete_change().await {
                 changes.attempted(String::new, Some(error.clone()));
                 tracing::warn!(error, "failed to complete a change of the Raft configuration, will retry");
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(STEADY).await;
                 continue;
             }
             let now = Instant::now().into_std();
@@ -187,7 +185,7 @@ impl VotersTask {
                             error,
                             "failed to change the Raft configuration ({described}), will retry"
                         );
-                        tokio::time::sleep(RETRY_PAUSE).await;
+                        tokio::time::sleep(STEADY).await;
                     }
                 }
             }
@@ -269,7 +267,7 @@ impl VotersTask {
             }
             if let Err(error) = term.propose(Command::SetDatacenterId(random::id())).await {
                 tracing::warn!(%error, "failed to store an ID for the datacenter, will retry");
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(STEADY).await;
             }
         }
     }

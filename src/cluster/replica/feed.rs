@@ -35,6 +35,7 @@ use lictor_catalog::{
 use lictor_io::{
     health_timers::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL as REPORT_INTERVAL},
     mutex::lock,
+    pace::RAPID,
     task::spawn_blocking,
     telemetry::{Counter, Metric},
 };
@@ -145,8 +146,6 @@ const DIGEST_INTERVAL: Duration = Duration::from_secs(60);
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(1);
 /// Batches with more rows are encoded outside the runtime's worker threads.
 const INLINE_ROWS_MAX: usize = 500;
-/// Interval at which a server that is behind a follower checks whether it has caught up.
-const BEHIND_POLL: Duration = Duration::from_millis(20);
 /// If a server is up to date and still behind a follower after this time, it will never reach the follower's index with
 /// the same writes. For example, its data directory was replaced by an older copy.
 const BEHIND_MAX: Duration = Duration::from_secs(1);
@@ -507,7 +506,7 @@ impl Follower {
                         (self.is_report_due, self.digest_due) = (true, start);
                     } else {
                         // This server may have received fewer entries than the one that the follower had before.
-                        sleep(BEHIND_POLL).await;
+                        sleep(RAPID).await;
                     }
                     continue;
                 }

@@ -6,12 +6,12 @@ use tokio::time::{sleep, timeout};
 
 use super::Server;
 use crate::clock::now;
+use lictor_io::pace::QUICK;
 
 /// Time limit for another server to become the leader before this one stops.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for the leader to remove this server from the Raft configuration after it has left.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
-const REMOVAL_INTERVAL: Duration = Duration::from_millis(100);
 /// This server counts as removed once the others have had a leader for this long without it receiving a heartbeat. A shorter
 /// gap is normal after an election.
 const SILENCE_AFTER_REMOVAL: Duration = Duration::from_millis(1_500);
@@ -81,7 +81,7 @@ impl Server {
             if excluded_since.is_some_and(|since| now() - since >= SILENCE_AFTER_REMOVAL) {
                 break;
             }
-            sleep(REMOVAL_INTERVAL).await;
+            sleep(QUICK).await;
         }
         Ok(())
     }

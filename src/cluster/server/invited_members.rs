@@ -4,31 +4,31 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
-    time::Duration,
 };
 
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 
 use super::{Server, reports::shorten};
 use crate::{
     agent_node::{is_claimed_by, is_of_agent},
     now,
 };
-use lictor_catalog::{Catalog, Key, Subscribe, Table, Topic, Watcher, fold_key};
+use lictor_catalog::{Catalog, Key, Subscribe, Table, Topic, changes_of, fold_key};
 use lictor_gossip::{Member, Members, Status};
-use lictor_io::{clock::next_round, mutex::lock, problems::Code, supervisor::Cause};
+use lictor_io::{
+    driver::Driver,
+    mutex::lock,
+    pace::{QUICK, SLOW},
+    problems::Code,
+    supervisor::Cause,
+};
 use lictor_rpc::Problem;
-
-/// Least time between two comparisons, each of which reads all members.
-const PAUSE: Duration = Duration::from_millis(100);
-/// Interval at which the absent hosts are looked for.
-const ABSENCE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Server {
     /// Follows the invited hosts that are absent. Never returns.
     pub(super) async fn follow_absences(self: Arc<Self>) {
-        loop {
-            next_round(ABSENCE_INTERVAL).await;
+        let driver = Driver::new(&self.supervisor, "looking for absent hosts").every(SLOW);
+        let follow = async move || {
             let members = self.members.borrow().clone();
             let mut absences = lock(&self.absences);
             absences.follow(&self.raft.catalog(), &self.identity.datacenter, &members, now());
@@ -36,7 +36,8 @@ impl Server {
             if self.raft.leader().is_none() {
                 absences.forget_cut_off();
             }
-        }
+        };
+        driver.run(follow).await
     }
 
     /// Returns a problem or a note for the first hosts that have been absent for too long.
@@ -52,23 +53,20 @@ impl Server {
 
     /// Publishes the members that count. Never returns.
     pub(super) async fn follow_invited_members(self: Arc<Self>, counted: watch::Sender<Members>) {
-        let (mut members, mut leadership) = (self.members.clone(), self.raft.leadership());
-        let mut watcher = Watcher::new(&self.raft, vec![Table::AclTokens.topic(), Topic::Nodes]);
+        let driver = Driver::new(&self.supervisor, "counting the invited members")
+            .on(changes_of(&self.raft, vec![Table::AclTokens.topic(), Topic::Nodes]))
+            .on_change(self.members.clone())
+            .on_change(self.raft.leadership());
         let job = self.supervisor.job(Code::MemberNotInvited);
         let mut before = Members::default();
-        loop {
-            let current = members.borrow_and_update().clone();
+        let count = async move || {
+            let current = self.members.borrow().clone();
             self.note_contacts(&std::mem::replace(&mut before, current.clone()), &current);
             let (all, parts) = self.counted_members(current);
             job.set(parts);
             counted.send_if_modified(|counted| std::mem::replace(counted, all) != *counted);
-            sleep(PAUSE).await;
-            tokio::select! {
-                Ok(()) = members.changed() => {}
-                Ok(()) = leadership.changed() => {}
-                _ = watcher.changed() => {}
-            }
-        }
+        };
+        driver.resting(QUICK).run(count).await
     }
 
     /// Returns the members that count. On the leader, it also returns the ignored living members, for `lictor status`.

@@ -14,7 +14,12 @@ use crate::{
     server_member::server_members,
 };
 use lictor_catalog::{COMMAND_VERSION, Subscribe, Text, fold_key};
-use lictor_io::{clock, mutex::lock, problems::Code};
+use lictor_io::{
+    clock,
+    mutex::lock,
+    pace::{RAPID, poll},
+    problems::Code,
+};
 use lictor_raft as raft;
 use lictor_raft::{Leadership, ServerId};
 use lictor_rpc as rpc;
@@ -24,7 +29,6 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for the results of the leader's next health poll.
 const POLL_WAIT: Duration = Duration::from_secs(3);
-const POLL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Server {
     /// Returns the health of each server in the Raft configuration. It is empty unless this server leads.
@@ -40,10 +44,8 @@ impl Server {
             let is_silent = self.health().get(&id).is_none_or(|health| health.fault == Some(Fault::Silent));
             is_silent && self.raft.may_be_answering(id)
         };
-        let deadline = now() + POLL_WAIT;
-        while now() < deadline && self.raft.servers().iter().any(|server| is_outdated(server.id)) {
-            tokio::time::sleep(POLL_CHECK_INTERVAL).await;
-        }
+        let is_known = poll(RAPID, || !self.raft.servers().iter().any(|server| is_outdated(server.id)));
+        let _stays_silent = tokio::time::timeout(POLL_WAIT, is_known).await;
     }
 
     /// Returns the servers that were removed from the Raft configuration after a failure, and are still missing.

@@ -20,8 +20,17 @@ use crate::{
     pki::{IntermediateRequest, create_key},
     tokens::agent::AgentTokens,
 };
-use lictor_catalog::{Answer, CaRoots, CaSettings, KeyKind, Secret, Subscribe, Table, Text, Topic, Watcher};
-use lictor_io::{backoff::Backoff, clock, mutex::lock, problems::Code, task::spawn_blocking};
+use lictor_catalog::{
+    Answer, CaRoots, CaSettings, KeyKind, Secret, Subscribe, Table, Text, Topic, Watcher, changes_of,
+};
+use lictor_io::{
+    clock,
+    driver::Run,
+    mutex::lock,
+    pace::{PATIENT_RETRIES, QUICK, poll},
+    problems::Code,
+    task::spawn_blocking,
+};
 use lictor_raft::Raft;
 
 /// The duty of the leader for the authority. Clones share the last error.
@@ -45,14 +54,8 @@ pub(crate) struct AuthorityError {
 
 /// Version of commands that all servers must understand.
 const VERSION: u32 = 5;
-/// Pauses while a server is too old, or its version is not known yet.
-const VERSION_PAUSE: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_secs(1));
-/// Pauses after errors.
-const RETRY: Backoff = Backoff::doubling(Duration::from_millis(250), Duration::from_secs(30));
 /// Interval at which the clock is read. Nothing is sent or written then, unless something is due.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
-/// Minimum time between two requests for the roots of the primary datacenter.
-const REQUEST_PAUSE: Duration = Duration::from_millis(100);
 /// How long a datacenter that joins a mesh waits for its intentions. It then reports an error, and tries again.
 const COPY_WAIT: Duration = Duration::from_secs(2);
 
@@ -94,29 +97,24 @@ impl AuthorityTask {
     ) {
         let mut started = self.primary.is_none().then_some(started);
         *lock(&self.error) = None;
-        let mut attempts = 0;
-        while raft.command_version() < VERSION {
+        if raft.command_version() < VERSION {
             drop(started.take());
-            sleep(VERSION_PAUSE.pause(attempts)).await;
-            attempts = attempts.saturating_add(1);
+            poll(QUICK, || raft.command_version() >= VERSION).await;
+        }
+        if let Some((primary, copy)) = self.primary.as_ref().zip(copy) {
+            return self.follow(&term, primary, copy).await;
         }
         let mut failures = 0;
         let create = term.job(Code::MeshCaNotCreated);
-        match self.primary.as_ref().zip(copy) {
-            Some((primary, copy)) => self.follow(&term, primary, copy).await,
-            None => loop {
-                let changed = term.subscribe(topics());
-                let result = self.maintain(&term).await;
-                drop(started.take());
-                let is_overdue = term.catalog().ca_state().is_some();
-                create.report(if is_overdue { &Ok(()) } else { &result });
-                let pause = self.report(result, is_overdue, &mut failures).unwrap_or(CLOCK_INTERVAL);
-                tokio::select! {
-                    _ = changed => {}
-                    () = sleep(pause) => {}
-                }
-            },
-        }
+        let driver = term.driver("maintaining the authority of the mesh").on(changes_of(&term, topics()));
+        let maintain = async move || {
+            let result = self.maintain(&term).await;
+            drop(started.take());
+            let is_overdue = term.catalog().ca_state().is_some();
+            create.report(if is_overdue { &Ok(()) } else { &result });
+            Run::Again(self.report(result, is_overdue, &mut failures).unwrap_or(CLOCK_INTERVAL))
+        };
+        driver.run(maintain).await
     }
 
     /// Creates or renews the root of the primary datacenter.
@@ -197,7 +195,7 @@ impl AuthorityTask {
                     _ = copy.changed() => {}
                 }
             }
-            sleep(REQUEST_PAUSE).await;
+            sleep(QUICK).await;
         }
     }
 
@@ -258,7 +256,7 @@ impl AuthorityTask {
             );
         }
         (*last, *failures) = (Some(AuthorityError { text: error, is_overdue }), failures.saturating_add(1));
-        Some(RETRY.pause(*failures - 1))
+        Some(PATIENT_RETRIES.pause(*failures - 1))
     }
 }
 

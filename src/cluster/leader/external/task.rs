@@ -26,7 +26,11 @@ use crate::{clock::now, leader::term::Term};
 use lictor_catalog::{Check, Command, Subscribe, Table, Text, Topic, Watcher, fold, wait_until};
 use lictor_check::{ExternalSettings, ProbeResult, is_sensitive};
 use lictor_gossip::Members;
-use lictor_io::{mutex::lock, task::SpawnBoxed};
+use lictor_io::{
+    mutex::lock,
+    pace::{RAPID, poll},
+    task::SpawnBoxed,
+};
 use lictor_raft::{ProposeError, Raft};
 use lictor_rpc::{self as rpc, ProbeRequest, ProbeResponse};
 
@@ -153,11 +157,9 @@ impl ExternalChecks {
         }
         let wait = async {
             // A new leader may not have applied the last results of the former one yet.
-            while !self.raft.may_read() {
-                if !self.raft.is_leader() {
-                    return Err(ProposeError::NoLeader);
-                }
-                sleep(TICK).await;
+            poll(RAPID, || self.raft.may_read() || !self.raft.is_leader()).await;
+            if !self.raft.may_read() {
+                return Err(ProposeError::NoLeader);
             }
             Ok(self.turn.read().await)
         };
