@@ -1,6 +1,6 @@
 //! The parts of a running agent that this crate uses.
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc};
 
 use crate::host::Keeper;
 use lictor_catalog::{Rotation, Secret, Text};
@@ -74,13 +74,4 @@ impl Context {
         let report = self.pool.keyring(Operation::List, true).await?;
         Ok(Secret(report.primary.into_keys().next().unwrap_or_default().into()))
     }
-}
-
-/// Returns all servers of a client, with the best one first.
-pub(crate) fn addresses(client: &rpc::Client) -> Vec<SocketAddr> {
-    let mut all = Vec::new();
-    while let Some(server) = client.server_except(&all) {
-        all.push(server);
-    }
-    all
 }

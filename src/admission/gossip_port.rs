@@ -12,7 +12,6 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
-    time::Duration,
 };
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -24,7 +23,7 @@ use tokio::{
 use uuid::Uuid;
 
 use crate::{
-    context::{Context, addresses},
+    context::Context,
     host::{
         Keeper,
         key::{authority_key, is_credential_of, key_in},
@@ -39,6 +38,7 @@ use lictor_io::{
     random,
     task::SpawnBoxed,
 };
+use lictor_rpc::Wait;
 
 /// Shows that a host has the key of a credential.
 #[derive(Serialize, Deserialize)]
@@ -54,8 +54,6 @@ const CALL: u8 = 2;
 const WHERE: u8 = 3;
 /// Maximum number of connections without a gossip key that an invited agent serves. Further ones are closed.
 const VISITS_MAX: ClientLimits = ClientLimits { all: 256, per_client: 4 };
-/// Time limit of such a connection.
-pub const VISIT_WAIT: Duration = Duration::from_secs(4);
 
 /// Serves these requests for one pool, until that ends.
 pub async fn serve(context: Arc<Context>, keeper: Arc<Keeper>, pool: Pool, kind: Kind) {
@@ -65,7 +63,7 @@ pub async fn serve(context: Arc<Context>, keeper: Arc<Keeper>, pool: Pool, kind:
     while let Some((stream, from)) = visitors.recv().await {
         while visits.try_join_next().is_some() {}
         let Ok(permit) = limiter.acquire(Some(from.ip()), VISITS_MAX) else { continue };
-        let visit = timeout(VISIT_WAIT, answer(context.clone(), keeper.clone(), stream, from.ip(), kind));
+        let visit = timeout(Wait::DIRECT.0, answer(context.clone(), keeper.clone(), stream, from.ip(), kind));
         visits.spawn_boxed(async move {
             let _permit = permit;
             let _visitor_repeats_it = visit.await;
@@ -95,7 +93,7 @@ async fn answer(
             let nonce = random::id();
             write(&mut stream, &nonce).await?;
             if read::<Proof>(&mut stream).await?.is_valid(&context, &keeper, nonce) {
-                write(&mut stream, &addresses(cluster.rpc())).await?;
+                write(&mut stream, &cluster.rpc().addresses()).await?;
             }
         }
         _ => {}
@@ -127,15 +125,11 @@ pub async fn ask_for_servers(
     let mut stream = open(context, member, WHERE).await?;
     let nonce = read(&mut stream).await?;
     let identity = context.cluster.identity();
+    let credential = keeper.stored().fetched().map(|secrets| secrets.credential.clone());
     let proof = Proof {
         node: identity.node_name.clone(),
         is_server: identity.server,
-        credential: keeper
-            .stored()
-            .secrets
-            .as_ref()
-            .map(|secrets| secrets.credential.clone())
-            .unwrap_or_default(),
+        credential: credential.unwrap_or_default(),
         signature: keeper.key.sign(question(nonce, member.ip()).as_bytes()).map_err(io::Error::other)?,
     };
     write(&mut stream, &proof).await?;

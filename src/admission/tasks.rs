@@ -47,11 +47,6 @@ pub fn start(
     let storing = token_stored.drop_guard();
     let storing = seed.is_some().then_some(storing);
     if settings.is_invited {
-        // The saved list must apply before the certificate is loaded, because connections to servers start then.
-        match context.cluster.raft() {
-            Some(raft) => spawn_until(tasks, stop, removed_servers::announce(context.clone(), raft.clone())),
-            None => spawn_until(tasks, stop, removed_servers::follow(context.clone())),
-        }
         spawn_until(tasks, stop, keep_valid::<Invited>(context.clone()));
     }
     if settings.is_for_https {
@@ -68,6 +63,7 @@ pub fn start(
     spawn_until(tasks, stop, follow_hosts(context.clone(), server.raft().clone()));
     if settings.is_invited {
         spawn_until(tasks, stop, first::run(context.clone(), server.clone(), seed, storing));
+        spawn_until(tasks, stop, removed_servers::announce(context.clone(), server.raft().clone()));
         spawn_until(tasks, stop, removed_servers::mark_as_left(context.clone(), server.raft().clone()));
         spawn_until(tasks, stop, missing_datacenters::report(context.clone(), server.raft().clone()));
         spawn_until(tasks, stop, ephemeral::remove_when_gone(context.clone(), server.clone()));

@@ -204,7 +204,7 @@ impl Agent {
             spawn_until(&mut tasks, &stop, local::watch_listeners(registrations.clone()));
         }
         shared.stay_present(&mut tasks, &stop);
-        shared.follow_standing(&pool, &mut tasks, &stop);
+        spawn_until(&mut tasks, &stop, host::standing::follow(shared.clone()));
         let joins = Joins { lan: pool.joining.addresses.clone(), wan: wan_pool.joining.addresses.clone() };
         shared.run_pools((pool, pool_task), (wan_pool, wan_task), &agent_tls, &mut tasks, &stop);
         shared.report_problems(&mut tasks, &stop);

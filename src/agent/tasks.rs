@@ -12,7 +12,7 @@ use super::{
     dns::{datacenters, failed_hosts, forward, freshness, rights, start, transfers, zones},
     gossip::{blocked_packets, health_reports, membership, shortage, wan},
     history,
-    host::{certificates, interfaces, presence, resolver, standing},
+    host::{certificates, interfaces, presence, resolver},
     http::metrics,
     rpc::{audit::AuditedHandler, handler::RpcHandler},
     shared::Shared,
@@ -105,18 +105,6 @@ impl Shared {
         if let Some(history) = self.health_history.clone() {
             let (data_dir, supervisor) = (self.data_dir.clone(), self.cluster.supervisor());
             tasks.spawn_boxed(history.record(data_dir, free_bytes_min, supervisor, stop.clone()));
-        }
-    }
-
-    /// Starts the task with which an invited agent learns that it was removed, or is a copy.
-    pub(super) fn follow_standing(
-        self: &Arc<Self>,
-        pool: &PoolSettings,
-        tasks: &mut JoinSet<()>,
-        stop: &CancellationToken,
-    ) {
-        if self.tls.current().settings().auto_encrypt.is_invited {
-            spawn_until(tasks, stop, standing::follow(self.clone(), pool.joining.addresses.clone()));
         }
     }
 

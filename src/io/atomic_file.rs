@@ -130,6 +130,17 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
+/// Reads a file that [`write_json`] has written. Returns `None` if it does not exist.
+pub fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>, String> {
+    let damaged = |_| format!("{}: the file is damaged; expected JSON from lictor", path.display());
+    read(path)?.map(|bytes| serde_json::from_slice(&bytes).map_err(damaged)).transpose()
+}
+
+/// Works like [`write`], with a value as JSON.
+pub fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<(), String> {
+    write(path, &serde_json::to_vec(value).map_err(|error| format!("{}: {error}", path.display()))?)
+}
+
 #[cfg(test)]
 mod tests {
     use nix::{sys::stat::Mode, unistd::mkfifo};

@@ -31,7 +31,7 @@ use super::{
 use lictor_catalog::{Secret, msgpack};
 use lictor_io::net::{
     self,
-    tls::{certificate_key, host_key_id, is_signed_by},
+    tls::{certificate_key, host_key_id, invited_host, is_signed_by},
 };
 
 pub const OPENING: Opening = *b"sign\x01";
@@ -113,17 +113,7 @@ pub struct SecretsConnection {
 }
 
 impl SecretsConnection {
-    /// Connects to a server that has a valid certificate or one of the `known` keys. The caller sets the time limit.
-    pub async fn open(
-        connector: &Connector,
-        server: SocketAddr,
-        known: BTreeSet<Uuid>,
-    ) -> Result<SecretsConnection, ConnectError> {
-        let stream = net::Stream::connect_from(connector.local_address, server).await?;
-        SecretsConnection::over(stream, connector, server, known).await
-    }
-
-    /// Does the same over a connection to any port of that server.
+    /// Starts TLS with a server that has a valid certificate or one of the `known` keys. The caller sets the time limit.
     pub async fn over(
         stream: net::Stream,
         connector: &Connector,
@@ -136,6 +126,11 @@ impl SecretsConnection {
     /// Returns the ID of the server's key.
     pub fn server_key(&self) -> Option<Uuid> {
         Some(host_key_id(&certificate_key(peer_certificate(&self.stream)?)?))
+    }
+
+    /// Returns the accessor ID in the server's certificate.
+    pub fn server_accessor(&self) -> Option<Uuid> {
+        invited_host(peer_certificate(&self.stream)?)
     }
 
     /// Returns the message whose signature the request must have.

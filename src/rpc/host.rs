@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::{
     attribution::RequestId,
-    host_secrets::{SecretsRequest, SecretsResponse},
+    host_secrets::{HostStatus, NoSecrets, SecretsRequest, SecretsResponse, Standing},
 };
 use lictor_catalog::{HostAgent, HostRole, Secret, Text};
 
@@ -79,18 +79,6 @@ pub enum KeyringChange {
     Remove(Secret),
 }
 
-/// Whether an agent may act as the host whose token it has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
-    /// The server knows no objection.
-    Good,
-    /// An agent at this other address runs with the same identity, and the pool has accepted that one.
-    Copy {
-        original: IpAddr,
-    },
-    Removed,
-}
-
 #[derive(Clone, Serialize, Deserialize)]
 pub struct HostOrigin {
     /// Address of the host.
@@ -115,6 +103,8 @@ pub enum HostResponse {
     /// The accessor IDs in their certificates.
     RemovedServers(BTreeSet<Uuid>),
     Secrets(Box<SecretsResponse>),
+    /// The response to a request for secrets that asks for more. Since 0.4.0.
+    Status(Box<HostStatus>),
     /// The servers have not stored the key of this host. Its token may be able to register it.
     UnknownKey,
     KeyringChanged,
@@ -152,4 +142,24 @@ pub struct Joined {
     pub primary_servers: Vec<SocketAddr>,
     /// Whether the servers sign certificates for HTTPS. Since 0.2.0.
     pub signs_https: bool,
+}
+
+impl From<HostAction> for HostRequest {
+    fn from(action: HostAction) -> HostRequest {
+        HostRequest { action, origin: None, id: None }
+    }
+}
+
+impl<E: ToString> From<Result<HostResponse, E>> for HostStatus {
+    /// Reads the result of a request for secrets.
+    fn from(result: Result<HostResponse, E>) -> HostStatus {
+        let secrets = match result.map_err(|error| error.to_string()) {
+            Ok(HostResponse::Status(status)) => return *status,
+            Ok(HostResponse::Secrets(response)) => Ok(*response),
+            Ok(HostResponse::Refused(reason)) => Err(NoSecrets::Refused(reason)),
+            Ok(HostResponse::Deferred(reason)) | Err(reason) => Err(NoSecrets::Unavailable(reason)),
+            Ok(_) => Err(NoSecrets::UnknownKey),
+        };
+        HostStatus { secrets, standing: None, removed_servers: None }
+    }
 }

@@ -1,7 +1,10 @@
 //! The request with which an invited host fetches its secrets. The host signs a value that only this TLS connection has,
 //! so a false server cannot pass the request on to a real one.
 
-use std::{collections::BTreeSet, net::SocketAddr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -27,6 +30,51 @@ pub struct SecretsRequest {
     /// The version that a client agent has completed in a rotation. Such a request is only a report, but 0.2.0 ignores that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub completed: Option<u64>,
+    /// Asks for the [`Standing`] of the agent, too. Since 0.4.0.
+    pub inquiry: Option<Inquiry>,
+    /// Whether the host asks for the removed servers, too. Since 0.4.0.
+    pub needs_removed_servers: bool,
+}
+
+/// An agent that the others do not accept. It sends its token, because the servers may never have had its key.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Inquiry {
+    pub token: Secret,
+    pub node_id: Uuid,
+    pub address: IpAddr,
+}
+
+/// All that a server has said to a host. It knows the last two fields even without a leader, and sends them on request.
+#[derive(Serialize, Deserialize)]
+pub struct HostStatus {
+    pub secrets: Result<SecretsResponse, NoSecrets>,
+    pub standing: Option<Standing>,
+    /// The accessor IDs in the certificates of the servers that were removed from the server's datacenter.
+    pub removed_servers: Option<BTreeSet<Uuid>>,
+}
+
+/// Whether an agent may act as the host whose token it has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Standing {
+    /// The server knows no objection.
+    Good,
+    /// An agent at this other address runs with the same identity, and the pool has accepted that one.
+    Copy {
+        original: IpAddr,
+    },
+    Removed,
+}
+
+/// Why a host gets no secrets. The most serious reason comes last.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error)]
+pub enum NoSecrets {
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("the servers do not know the key of this host")]
+    UnknownKey,
+    /// Waiting will not help.
+    #[error("{0}")]
+    Refused(String),
 }
 
 /// All that a host needs from the servers, except its certificate.
@@ -71,6 +119,8 @@ pub struct SecretsResponse {
     pub member: Option<SocketAddr>,
     /// How far that server has changed to these keys in that pool.
     pub step: KeyStep,
+    /// The ID of that server's datacenter, if the host is in the same one. Since 0.4.0.
+    pub datacenter_id: Option<Uuid>,
 }
 
 /// How far an agent has changed to new gossip keys.

@@ -18,6 +18,7 @@
 
 mod accept;
 mod agent_tls;
+mod ask;
 mod attribution;
 mod body_parts;
 mod call;
@@ -53,6 +54,7 @@ mod servers;
 mod tests;
 
 pub use agent_tls::{ANY_SERVER, AgentTls};
+pub use ask::{Unanswered, Wait, ask_all, ask_any};
 pub use attribution::{Accessor, Attribution, RequestId};
 pub use call::{Client, Settings};
 pub use call_error::CallError;
@@ -61,10 +63,10 @@ pub use connect::{ConnectError, Connector};
 pub use counters::Counters;
 pub use enrollment::{EnrollRequest, SecretsConnection, request_rights, serve_secrets};
 pub use error_kind::ErrorKind;
-pub use host::{
-    HostAction, HostOrigin, HostRequest, HostResponse, HttpsRequest, Joined, KeyringChange, Standing,
+pub use host::{HostAction, HostOrigin, HostRequest, HostResponse, HttpsRequest, Joined, KeyringChange};
+pub use host_secrets::{
+    HostSecrets, HostStatus, Inquiry, KeyStep, NoSecrets, SecretsRequest, SecretsResponse, Standing,
 };
-pub use host_secrets::{HostSecrets, KeyStep, SecretsRequest, SecretsResponse};
 pub use lanes::{Lane, LaneError, Lanes};
 pub use listen::{BindError, Limits, Server};
 pub use message::{

@@ -207,6 +207,14 @@ pub(crate) fn removed_servers(catalog: &Catalog, datacenter: &Text) -> BTreeSet<
         .collect()
 }
 
+/// The gossip tag with the [`digest`] of the removed servers. A server with an empty list has none.
+pub(crate) const REMOVED_TAG: &str = "lictor_removed";
+
+/// Returns a short text that changes with the list of removed servers. XOR is enough, because the IDs are random.
+pub(crate) fn digest(removed: &BTreeSet<Uuid>) -> Text {
+    format!("{:08x}", removed.iter().fold(0, |sum, id| sum ^ id.as_fields().0)).into()
+}
+
 /// Returns the datacenters whose servers were all removed. They may still run, and take part in gossip.
 pub fn removed_datacenters(catalog: &Catalog) -> BTreeSet<Text> {
     let mut names =

@@ -1,7 +1,6 @@
-//! Asks the servers for the secrets of this host on port 8300, which needs neither gossip nor a certificate.
+//! Sends the signed request of this host to the servers, which needs neither gossip nor a certificate.
 
 use std::{
-    collections::BTreeMap,
     io,
     net::{IpAddr, SocketAddr},
     pin::pin,
@@ -15,20 +14,24 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use uuid::Uuid;
 
-use super::{keeper::Keeper, standing::stored_servers, stored::authorities};
-use crate::{
-    context::{Context, addresses},
-    gossip_port,
-    server::Admissions,
+use super::{
+    belief::{Answer, Claim, Doubt, Evidence, believe},
+    keeper::Keeper,
+    older,
+    stored::Stored,
 };
-use lictor_cluster::{Server, join::JoinAddress};
-use lictor_gossip::Kind;
+use crate::{
+    context::Context,
+    gossip_port,
+    server::{Admissions, AnswerError},
+};
+use lictor_cluster::{Server, ServerView, join::JoinAddress};
+use lictor_gossip::{Kind, Member, Status};
 use lictor_io::{mutex::lock, net::Stream};
 use lictor_rpc::{
-    ConnectError, Connector, HostAction, HostRequest, HostResponse, HostSecrets, SecretsConnection,
-    SecretsRequest, SecretsResponse,
+    ConnectError, Connector, HostAction, HostResponse, HostStatus, NoSecrets, SecretsConnection,
+    SecretsRequest, SecretsResponse, Standing, Wait, ask_all,
 };
 
 /// The addresses in `retry_join` and `retry_join_wan`.
@@ -41,36 +44,20 @@ pub struct Joins {
 /// A server, with the pool that this agent shares with it. `Wan` means the primary datacenter.
 pub(super) type Candidate = (SocketAddr, Kind);
 
-pub(super) struct Answer {
-    pub response: SecretsResponse,
-    /// `None` if the catalog of this server has answered.
-    pub from: Option<Candidate>,
-    /// ID of the key of that server.
-    key: Option<Uuid>,
-}
-
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum FetchError {
-    /// No server has responded, or none has secrets for this host yet.
-    Unavailable(String),
-    /// Waiting will not help.
-    Refused(String),
-}
-
 #[derive(Clone)]
 pub(super) struct Fetcher {
     pub context: Arc<Context>,
     pub keeper: Arc<Keeper>,
     pub joins: Joins,
+    /// The servers in the pool of this datacenter.
+    pub servers: Arc<ServerView>,
     /// When an operator has last named a server of the primary datacenter.
     pub primary_named_at: Option<Instant>,
 }
 
-/// Time after `lictor join -wan` in which a server of another datacenter asks only those of the primary one. Until the operator
+/// Time after `lictor join -wan` in which a server of another datacenter takes secrets only from the primary one. Until the operator
 /// has connected its neighbours, too, they would outvote a restored primary datacenter with the secrets of the lost one.
 const ONLY_PRIMARY_TIME: Duration = Duration::from_secs(3600);
-
-const SERVER_WAIT: Duration = Duration::from_secs(4);
 
 /// Time that the other servers get after a known one has answered.
 const OTHERS_WAIT: Duration = Duration::from_millis(300);
@@ -97,43 +84,48 @@ impl Fetcher {
         asks_all: bool,
         further: &[Candidate],
         heard: &[Candidate],
-    ) -> Result<Answer, FetchError> {
+    ) -> Vec<Answer> {
         let stored = self.keeper.stored();
-        let former = stored.secrets.as_ref();
-        let mut results = Vec::new();
-        let is_enough =
-            |result: &Result<Answer, _>| result.as_ref().is_ok_and(|answer| answer.is_known(former));
+        let has_secrets = |answer: &Answer| answer.status.secrets.is_ok() && !answer.server.is_overruled;
+        let mut answers = Vec::new();
         let mut asked = FuturesUnordered::new();
         if let Some(server) = self.context.cluster.server().filter(|_| self.context.is_in_primary()) {
             // A server that does not reach its leader must not miss a change of keys meanwhile.
             asked.push(self.ask_own_catalog(server, request).boxed());
-            results.extend(timeout(PORT_WAIT, asked.next()).await.ok().flatten());
+            answers.extend(timeout(PORT_WAIT, asked.next()).await.ok().flatten());
         } else if let Some(server) = self.current_servers().into_iter().next().filter(|_| !asks_all) {
-            results.push(self.ask(server, request, true).await);
+            answers.push(self.ask(server, request, true).await);
         }
-        if asks_all || !results.iter().any(is_enough) {
-            let remembered = self.all_servers(further).await;
-            let heard = heard.iter().filter(|server| !remembered.contains(server));
-            asked.extend(heard.map(|server| self.ask(*server, request, false).boxed()));
-            asked.extend(remembered.iter().map(|server| self.ask(*server, request, true).boxed()));
-            let mut deadline = Instant::now() + 2 * SERVER_WAIT;
-            while let Ok(Some(result)) = timeout_at(deadline, asked.next()).await {
-                // The neighbours of a server that has lost the primary datacenter answer sooner than that.
-                let is_stale = self.is_secondary_server()
-                    && result.as_ref().is_ok_and(|answer| answer.is_no_news(former));
-                if is_enough(&result) && !is_stale || former.is_none() && result.is_ok() {
-                    deadline = deadline.min(Instant::now() + OTHERS_WAIT);
-                }
-                results.push(result);
+        if !asks_all && answers.iter().any(|answer| has_secrets(answer) && answer.is_known(&stored)) {
+            return answers;
+        }
+
+        let remembered = self.all_servers(further).await;
+        let heard = heard.iter().filter(|server| !remembered.contains(server));
+        asked.extend(heard.map(|server| self.ask(*server, request, false).boxed()));
+        asked.extend(remembered.iter().map(|server| self.ask(*server, request, true).boxed()));
+        let needs_primary = self.primary_named_at.is_some_and(|at| at.elapsed() < ONLY_PRIMARY_TIME);
+        let mut deadline = Instant::now() + 2 * Wait::DIRECT.0;
+        while let Ok(Some(mut answer)) = timeout_at(deadline, asked.next()).await {
+            let is_neighbour = self.is_secondary_server() && answer.is_from(Kind::Lan);
+            let is_named = answer.server.from.is_some_and(|from| further.contains(&from));
+            answer.server.is_overruled = needs_primary && is_neighbour && !is_named;
+            // The neighbours of a server that has lost the primary datacenter answer sooner than that.
+            let is_enough = answer.is_known(&stored) && !(is_neighbour && answer.is_no_news(&stored));
+            if answer.status.standing.is_some_and(|standing| standing != Standing::Good) {
+                deadline = Instant::now();
+            } else if has_secrets(&answer) && (is_enough || stored.secrets.is_none()) {
+                deadline = deadline.min(Instant::now() + OTHERS_WAIT);
             }
+            answers.push(answer);
         }
-        choose(results, former)
+        answers
     }
 
     /// Returns the servers in gossip, in random order. A server of a secondary datacenter gets those of the primary one.
     pub fn current_servers(&self) -> Vec<Candidate> {
         let kind = if self.is_secondary_server() { Kind::Wan } else { Kind::Lan };
-        let mut servers = self.context.signers().map(|client| addresses(&client)).unwrap_or_default();
+        let mut servers = self.context.signers().map(|client| client.addresses()).unwrap_or_default();
         fastrand::shuffle(&mut servers);
         servers.into_iter().map(|server| (server, kind)).collect()
     }
@@ -142,22 +134,24 @@ impl Fetcher {
         self.context.cluster.identity().server && !self.context.is_in_primary()
     }
 
-    async fn all_servers(&self, further: &[Candidate]) -> Vec<Candidate> {
-        let Context { cluster, data_dir, .. } = &*self.context;
+    /// Returns the other servers of this datacenter that this host remembers.
+    pub async fn own_servers(&self) -> Vec<SocketAddr> {
+        let cluster = &self.context.cluster;
         let identity = cluster.identity();
-        let mut own = data_dir.as_deref().map(stored_servers).unwrap_or_default();
-        own.extend(addresses(cluster.rpc()));
+        let mut own = self.keeper.stored().servers.clone();
+        own.extend(cluster.rpc().addresses());
         own.extend(cluster.raft().map(|raft| raft.peers()).unwrap_or_default());
         own.extend(resolve(&self.joins.lan, identity.server_port).await);
         own.remove(&(identity.advertise, identity.server_port).into());
-        let mut all = Vec::from_iter(own.into_iter().map(|server| (server, Kind::Lan)));
+        own.into_iter().collect()
+    }
+
+    async fn all_servers(&self, further: &[Candidate]) -> Vec<Candidate> {
+        let mut all = Vec::from_iter(self.own_servers().await.into_iter().map(|server| (server, Kind::Lan)));
         if self.is_secondary_server() {
-            if self.primary_named_at.is_some_and(|at| at.elapsed() < ONLY_PRIMARY_TIME) {
-                all.clear();
-            }
             let mut primary = self.keeper.stored().primary_servers.clone();
             primary.extend(self.current_servers().into_iter().map(|(server, _)| server));
-            primary.extend(resolve(&self.joins.wan, identity.server_port).await);
+            primary.extend(resolve(&self.joins.wan, self.context.cluster.identity().server_port).await);
             all.extend(primary.into_iter().map(|server| (server, Kind::Wan)));
         }
         all.retain(|server| !further.contains(server));
@@ -165,16 +159,11 @@ impl Fetcher {
         further.iter().copied().chain(all).take(CANDIDATES_MAX).collect()
     }
 
-    async fn ask_own_catalog(
-        &self,
-        server: &Arc<Server>,
-        request: &SecretsRequest,
-    ) -> Result<Answer, FetchError> {
-        let cluster = &self.context.cluster;
+    async fn ask_own_catalog(&self, server: &Arc<Server>, request: &SecretsRequest) -> Answer {
         let admissions = Admissions::new(self.context.clone(), server.clone());
-        let send = |request: SecretsRequest| {
-            let request = HostRequest { action: HostAction::Secrets(request.into()), origin: None, id: None };
-            admissions.answer(request, cluster.identity().advertise)
+        let send = |request| {
+            let action = HostAction::Secrets(SecretsRequest { inquiry: None, ..request }.into());
+            admissions.answer(action.into(), self.context.cluster.identity().advertise)
         };
         let ask = async {
             match send(request.clone()).await? {
@@ -182,35 +171,57 @@ impl Fetcher {
                 response => Ok(response),
             }
         };
-        match timeout(SERVER_WAIT, ask).await {
-            Ok(Ok(response)) => accept(response).map(|response| Answer { response, from: None, key: None }),
-            Ok(Err(error)) => Err(FetchError::Unavailable(error.to_string())),
-            Err(_) => Err(FetchError::Unavailable("the leader did not respond in time".into())),
+        let response = timeout(Wait::DIRECT.0, ask).await.unwrap_or(Err(AnswerError::NoLeader));
+        Answer { server: Evidence::default(), status: response.into() }
+    }
+
+    /// Asks one server. The token of this host goes only to a server with `gets_token`.
+    pub async fn ask(&self, from: Candidate, request: &SecretsRequest, gets_token: bool) -> Answer {
+        let inquiry = request.inquiry.clone().filter(|_| gets_token && from.1 == Kind::Lan);
+        let request = SecretsRequest { inquiry, ..request.clone() };
+        let mut answer = self.ask_once(from, &request).await;
+        if gets_token && matches!(answer.status.secrets, Err(NoSecrets::UnknownKey)) {
+            answer = self.ask_once(from, &self.with_token(&request)).await;
         }
+        answer
     }
 
-    async fn ask(
-        &self,
-        server: Candidate,
-        request: &SecretsRequest,
-        gets_token: bool,
-    ) -> Result<Answer, FetchError> {
-        let ask = async {
-            let (mut response, mut key) = self.send(server, request.clone()).await?;
-            if gets_token && let HostResponse::UnknownKey = response {
-                (response, key) = self.send(server, self.with_token(request)).await?;
-            }
-            Ok(Answer { response: accept(response)?, from: Some(server), key })
+    async fn ask_once(&self, from: Candidate, request: &SecretsRequest) -> Answer {
+        let cluster = &self.context.cluster;
+        let mut server = Evidence { from: Some(from), ..Evidence::default() };
+        let response = Wait::DIRECT.limit(from.0, self.send(from, request.clone(), &mut server)).await;
+        let is_complete = matches!(response, Ok(HostResponse::Status(_)));
+        let mut status = HostStatus::from(response);
+        if !is_complete && server.key.is_some() {
+            older::complete(&mut status, request, cluster.rpc().connector(), from.0).await;
+        }
+
+        // Only the parts that this agent has asked for count.
+        status.removed_servers = status.removed_servers.filter(|_| request.needs_removed_servers);
+        status.standing = status.standing.filter(|_| request.inquiry.is_some());
+        let id = status.secrets.as_ref().ok().and_then(|response| response.datacenter_id);
+        server.is_foreign = id.zip(*cluster.datacenter_id().borrow()).is_some_and(|(id, own)| id != own);
+        server.is_member = self.living_servers().any(|member| member.rpc_address() == Some(from.0));
+        Answer { server, status }
+    }
+
+    /// Returns the servers of this datacenter that are alive in gossip.
+    pub fn living_servers(&self) -> impl Iterator<Item = Arc<Member>> {
+        self.servers
+            .get()
+            .into_iter()
+            .map(|(_, server)| server)
+            .filter(|server| server.status == Status::Alive)
+    }
+
+    /// Reports that this host has completed a version of the secrets. Returns whether all these servers confirm that.
+    pub async fn report(&self, servers: &[SocketAddr], number: u64) -> bool {
+        let send = |server| async move {
+            let request = SecretsRequest { completed: Some(number), ..self.request() };
+            self.send((server, Kind::Lan), request, &mut Evidence::default()).await
         };
-        let late = || FetchError::Unavailable(format!("the server {} did not respond in time", server.0));
-        timeout(SERVER_WAIT, ask).await.map_err(|_| late())?
-    }
-
-    /// Reports to a server that this host has completed a version of the secrets. Returns whether the server confirms that.
-    pub async fn report(&self, server: SocketAddr, number: u64) -> bool {
-        let request = SecretsRequest { completed: Some(number), ..self.request() };
-        let response = timeout(SERVER_WAIT, self.send((server, Kind::Lan), request)).await;
-        matches!(response, Ok(Ok((HostResponse::Recorded, _))))
+        let responses: Vec<_> = ask_all(servers, Wait::DIRECT, send).collect().await;
+        responses.iter().all(|response| matches!(response, Ok(HostResponse::Recorded)))
     }
 
     /// Returns a request that only identifies this host.
@@ -233,7 +244,7 @@ impl Fetcher {
             let members = pool.members().borrow().clone();
             let member =
                 members.values().find(|member| member.is_server() && member.rpc_address() == Some(server));
-            let member = member.filter(|member| !["0.1.0", "0.2.0"].contains(&member.tag_or_empty("lictor")));
+            let member = member.filter(|member| older::has_secrets_at_gossip_port(member));
             gossip_port::open(context, member.ok_or(io::ErrorKind::NotFound)?.address, gossip_port::SECRETS)
                 .await
         };
@@ -250,15 +261,11 @@ impl Fetcher {
         if lock(&self.keeper.heard).is_empty() {
             let stored = self.keeper.stored();
             let chosen = fastrand::choose_multiple(stored.neighbours.values(), NEIGHBOURS_ASKED);
-            let ask = |member| {
-                timeout(RESOLVE_WAIT, gossip_port::ask_for_servers(&self.context, &self.keeper, member))
-            };
-            for servers in
-                join_all(chosen.into_iter().copied().map(ask)).await.into_iter().flatten().flatten()
-            {
-                fastrand::choice(servers)
-                    .into_iter()
-                    .for_each(|server| self.keeper.hear_of((server, Kind::Lan)));
+            let ask = |member| gossip_port::ask_for_servers(&self.context, &self.keeper, member);
+            let lists =
+                join_all(chosen.into_iter().copied().map(|member| timeout(RESOLVE_WAIT, ask(member)))).await;
+            for server in lists.into_iter().flatten().flatten().filter_map(fastrand::choice) {
+                self.keeper.hear_of((server, Kind::Lan));
             }
         }
         std::mem::take(&mut lock(&self.keeper.heard))
@@ -273,118 +280,64 @@ impl Fetcher {
         }
     }
 
-    /// Returns the response, and the ID of the server's key.
+    /// Sends a request, and adds to `evidence` who has received it. A server that fails to prove itself counts as refusing.
     async fn send(
         &self,
         (server, kind): Candidate,
         request: SecretsRequest,
-    ) -> Result<(HostResponse, Option<Uuid>), FetchError> {
+        evidence: &mut Evidence,
+    ) -> Result<HostResponse, String> {
         let cluster = &self.context.cluster;
         let mut connector: Connector = cluster.rpc().connector().clone();
         if kind == Kind::Wan {
             let primary = cluster.token_resolver().primary_datacenter();
             connector.tls = connector.tls.map(|tls| tls.of_datacenter(primary));
         }
-        let stored = self.keeper.stored();
-        let known = stored
-            .secrets
-            .as_ref()
-            .map_or(&self.keeper.known_servers.keys, |secrets| &secrets.server_keys)
-            .clone();
-        let stream = self
-            .connect((server, kind))
-            .await
-            .map_err(|error| FetchError::Unavailable(format!("{server}: {error}")))?;
-        let connection = SecretsConnection::over(stream, &connector, server, known).await.map_err(
-            |error| match error {
-                ConnectError::Untrusted(text) => FetchError::Refused(format!("{text}; {NO_TRUST}")),
-                error => FetchError::Unavailable(format!("{server}: {error}")),
-            },
-        )?;
-        let signature = self.keeper.key.sign(&connection.challenge()).map_err(FetchError::Refused)?;
-        let key = connection.server_key();
-        let response = connection.send(SecretsRequest { signature, ..request }).await;
-        Ok((response.map_err(FetchError::Unavailable)?, key))
-    }
-}
-
-impl Answer {
-    /// Returns whether this host has known the key of the server before.
-    fn is_known(&self, former: Option<&HostSecrets>) -> bool {
-        self.key.is_none_or(|key| former.is_some_and(|former| former.server_keys.contains(&key)))
-    }
-
-    /// Returns whether a server of this datacenter has only what this host has.
-    fn is_no_news(&self, former: Option<&HostSecrets>) -> bool {
-        matches!(self.from, Some((_, Kind::Lan)))
-            && former.is_some_and(|former| former.number == self.response.secrets.number)
-    }
-
-    /// Checks that an answer may replace the former secrets.
-    fn check(&self, former: Option<&HostSecrets>) -> Result<(), FetchError> {
-        let (Some(former), SecretsResponse { secrets, is_from_leader, .. }) = (former, &self.response) else {
-            return Ok(());
+        let known = self.keeper.stored().server_keys().clone();
+        let stream = self.connect((server, kind)).await.map_err(|error| format!("{server}: {error}"))?;
+        let connection = match SecretsConnection::over(stream, &connector, server, known).await {
+            Err(ConnectError::Untrusted(text)) => {
+                return Ok(HostResponse::Refused(format!("{text}; {NO_TRUST}")));
+            }
+            result => result.map_err(|error| format!("{server}: {error}"))?,
         };
-        if secrets.rotation.number < former.rotation.number && *is_from_leader {
-            return Err(FetchError::Refused(format!(
-                "the servers have a backup from before the last rotation; {NO_TRUST}"
-            )));
-        }
-        // Only a restore into new servers lowers the number.
-        if secrets.rotation.number < former.rotation.number
-            || secrets.number < former.number && !is_from_leader
-        {
-            return Err(FetchError::Unavailable("the servers have older secrets than this host".into()));
-        }
-        let is_new = |authority| !authorities(former).any(|known| known == authority);
-        if !self.is_known(Some(former)) && authorities(secrets).any(is_new) {
-            return Err(FetchError::Refused(format!(
-                "a server with an unknown key offers another authority; {NO_TRUST}"
-            )));
-        }
-        Ok(())
+        evidence.key = Some(connection.server_key().ok_or("the server has no key")?);
+        evidence.accessor = connection.server_accessor();
+        let signature = self.keeper.key.sign(&connection.challenge())?;
+        connection.send(SecretsRequest { signature, ..request }).await
     }
 }
 
-fn accept(response: HostResponse) -> Result<SecretsResponse, FetchError> {
-    match response {
-        HostResponse::Secrets(response) => Ok(*response),
-        HostResponse::Refused(reason) => Err(FetchError::Refused(reason)),
-        HostResponse::Deferred(reason) => Err(FetchError::Unavailable(reason)),
-        _ => Err(FetchError::Unavailable("the servers do not know the key of this host".into())),
-    }
-}
-
-/// Prefers known servers, and among them the one that the most answers name as a server. A removed server may still run, and
-/// neither it nor this host may know of its removal. Without an answer, returns the most serious error.
-fn choose(
-    results: Vec<Result<Answer, FetchError>>,
-    former: Option<&HostSecrets>,
-) -> Result<Answer, FetchError> {
-    let (mut answers, mut errors) = (Vec::new(), Vec::new());
-    for result in results {
-        match result.and_then(|answer| answer.check(former).map(|()| answer)) {
-            Ok(answer) => answers.push(answer),
-            Err(error) => errors.push(error),
+/// Returns the secrets that this host believes, with their sender. Without any, it returns the most serious reason.
+pub(super) fn choose(
+    stored: &Stored,
+    answers: &[Answer],
+) -> Result<(SecretsResponse, Option<Candidate>), NoSecrets> {
+    let refused = |text| NoSecrets::Refused(format!("{text}; {NO_TRUST}"));
+    let mut believed = Vec::new();
+    let mut errors = Vec::new();
+    for answer in answers {
+        match believe(stored, answer, Claim::Secrets(answers)) {
+            Ok(()) => believed.push((answer.status.secrets.clone()?, answer.server.from)),
+            Err(Doubt::NoSecrets(reason)) => errors.push(reason),
+            Err(Doubt::BeforeRotation) => {
+                errors.push(refused("the servers have a backup from before the last rotation"))
+            }
+            Err(Doubt::OtherAuthority) => {
+                errors.push(refused("a server with an unknown key offers another authority"))
+            }
+            Err(Doubt::Lags) => {
+                errors.push(NoSecrets::Unavailable("the servers have older secrets than this host".into()))
+            }
+            Err(doubt) => tracing::debug!(server = ?answer.server.from, ?doubt, "ignoring secrets"),
         }
     }
-    // Each known key has one vote, however many addresses it has.
-    let known = answers.iter().filter(|answer| former.is_none() || answer.is_known(former));
-    let lists =
-        BTreeMap::from_iter(known.map(|answer| (answer.key, answer.response.secrets.server_keys.clone())));
-    // All servers of the primary datacenter may be new, and the neighbours of this one know nothing about that.
-    if answers.iter().any(|answer| matches!(answer.from, Some((_, Kind::Wan)))) {
-        answers.retain(|answer| !answer.is_no_news(former));
-    }
-    let best = answers.into_iter().max_by_key(|answer| {
-        let SecretsResponse { secrets, step, .. } = &answer.response;
-        let is_from_primary = answer.from.is_some_and(|(_, kind)| kind == Kind::Wan);
-        let votes = lists.values().filter(|list| answer.key.is_none_or(|key| list.contains(&key))).count();
-        (answer.is_known(former), votes, secrets.number, answer.from.is_some(), *step, is_from_primary)
-    });
-    best.ok_or_else(|| {
-        errors.into_iter().max().unwrap_or_else(|| FetchError::Unavailable("no server is known".into()))
-    })
+    // They all have the same version. Another server also says how far the keys have changed, and whom to join.
+    let usefulness = |(response, from): &(SecretsResponse, Option<Candidate>)| {
+        (from.is_some(), response.step, matches!(from, Some((_, Kind::Wan))))
+    };
+    let error = || errors.into_iter().max().unwrap_or(NoSecrets::Unavailable("no server is known".into()));
+    believed.into_iter().max_by_key(usefulness).ok_or_else(error)
 }
 
 /// Returns the addresses of configured members with the port of servers. Names that cannot be resolved are left out.
@@ -392,57 +345,4 @@ async fn resolve(joins: &[JoinAddress], port: u16) -> Vec<SocketAddr> {
     let resolved = join_all(joins.iter().map(|join| timeout(RESOLVE_WAIT, join.resolve(port)))).await;
     let ips = resolved.into_iter().flatten().flatten().flatten().map(|address| address.ip());
     ips.map(|ip: IpAddr| SocketAddr::new(ip, port)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use lictor_catalog::Rotation;
-
-    fn secrets(number: u64, rotation: u64, authority: &str, servers: &[u128]) -> HostSecrets {
-        HostSecrets {
-            number,
-            rotation: Rotation { number: rotation, ..Rotation::default() },
-            authority: authority.into(),
-            server_keys: servers.iter().copied().map(Uuid::from_u128).collect(),
-            ..HostSecrets::default()
-        }
-    }
-
-    #[test]
-    fn host_takes_a_new_authority_only_from_a_known_server_and_prefers_the_majority() {
-        let former = secrets(5, 1, "old", &[1, 2, 3]);
-        // The key of each server, whether it leads, and its secrets. Then the server that the host believes.
-        for (answers, expected) in [
-            (vec![(1, false, secrets(6, 2, "new", &[1, 9]))], Some(1)),
-            (vec![(9, true, secrets(6, 2, "new", &[1, 9]))], None),
-            (vec![(9, false, secrets(6, 1, "old", &[9]))], Some(9)),
-            (
-                vec![(9, true, secrets(99, 1, "old", &[1, 9])), (1, false, secrets(5, 1, "old", &[1]))],
-                Some(1),
-            ),
-            (
-                vec![(3, false, secrets(5, 1, "old", &[1, 2, 3])), (1, false, secrets(9, 2, "new", &[1, 2]))],
-                Some(1),
-            ),
-            (vec![(1, false, secrets(4, 1, "old", &[1]))], None),
-            (vec![(1, true, secrets(4, 1, "old", &[1]))], Some(1)),
-            (vec![(1, true, secrets(9, 0, "old", &[1]))], None),
-            (
-                vec![
-                    (3, true, secrets(99, 1, "old", &[3])),
-                    (1, false, secrets(6, 1, "old", &[1, 2])),
-                    (2, false, secrets(7, 1, "old", &[1, 2])),
-                ],
-                Some(2),
-            ),
-        ] {
-            let answer = |(key, is_from_leader, secrets)| {
-                let response = SecretsResponse { secrets, is_from_leader, ..SecretsResponse::default() };
-                Ok(Answer { response, from: None, key: Some(Uuid::from_u128(key)) })
-            };
-            let chosen = choose(answers.into_iter().map(answer).collect(), Some(&former));
-            assert_eq!(chosen.ok().and_then(|answer| answer.key), expected.map(Uuid::from_u128));
-        }
-    }
 }

@@ -1,14 +1,17 @@
 //! Talks to the servers of an invitation. No secret is sent before a server has proved that it belongs to the authority
 //! in the invitation.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{cell::Cell, net::SocketAddr, sync::Arc, time::Duration};
 
 use rustls::{DEFAULT_VERSIONS, RootCertStore, pki_types::CertificateDer};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
 use crate::{InvitationLine, authority::certificate_pem};
-use lictor_io::net::tls::{TrustedServers, client_config, provider};
-use lictor_rpc::{HostAction, HostRequest, HostResponse};
+use lictor_io::{
+    net::tls::{TrustedServers, client_config, provider},
+    pace::{STEADY, wait_until},
+};
+use lictor_rpc::{HostAction, HostRequest, HostResponse, Unanswered, Wait, ask_any};
 
 pub struct JoinError {
     pub text: String,
@@ -18,11 +21,9 @@ pub struct JoinError {
     pub is_final: bool,
 }
 
-/// Time limit for each request.
-const SERVER_WAIT: Duration = Duration::from_secs(8);
 /// Time for which the servers are asked again, for example during an election.
 const RETRY_TIME: Duration = Duration::from_secs(20);
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const OTHER_AUTHORITY: &str = "it has another authority than the invitation, so the secret was not sent to it; `lictor rotate` ends all invitations";
 
 /// Sends a request that can be repeated. Returns the response, and the authorities of the servers as PEM.
 pub async fn send(line: &InvitationLine, action: HostAction) -> Result<(HostResponse, String), JoinError> {
@@ -35,53 +36,36 @@ pub async fn send_until(
     action: HostAction,
     deadline: Instant,
 ) -> Result<(HostResponse, String), JoinError> {
-    let deadline = deadline.max(Instant::now() + RETRY_TIME);
-    let mut is_unsure = false;
-    loop {
-        let (mut problems, mut has_false_server) = (Vec::new(), false);
-        for server in &line.servers {
-            let offered = exchange(line, *server, TrustedServers::All, HostAction::Authorities).await;
-            let named = offered.map(|response| match response {
-                HostResponse::Authorities(all) => line.named_among(all),
-                _ => None,
-            });
-            let problem = match named {
-                Ok(Some(all)) => {
-                    let mut roots = RootCertStore::empty();
-                    roots.add_parsable_certificates(all.iter().map(|der| CertificateDer::from(&der[..])));
-                    match exchange(line, *server, TrustedServers::Of(roots.into()), action.clone()).await {
-                        Ok(HostResponse::Refused(text)) => {
-                            return Err(JoinError { text, is_unsure: false, is_final: true });
-                        }
-                        Ok(HostResponse::Deferred(text)) => {
-                            return Err(JoinError { text, is_unsure, is_final: false });
-                        }
-                        Ok(response) => {
-                            return Ok((response, all.iter().map(|der| certificate_pem(der)).collect()));
-                        }
-                        Err(error) => {
-                            is_unsure = true;
-                            error
-                        }
-                    }
-                }
-                Ok(None) => {
-                    has_false_server = true;
-                    "it has another authority than the invitation, so the secret was not sent to it; `lictor rotate` ends all invitations".into()
-                }
-                Err(error) => error,
-            };
-            problems.push(format!("\n  {server}: {}", problem.replace(char::is_control, " ")));
+    let is_unsure = Cell::new(false);
+    let has_false_server = Cell::new(false);
+    let ask = async |server| {
+        let named = match exchange(line, server, TrustedServers::All, HostAction::Authorities).await? {
+            HostResponse::Authorities(all) => line.named_among(all),
+            _ => None,
+        };
+        let named = named.ok_or(OTHER_AUTHORITY).inspect_err(|_| has_false_server.set(true))?;
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(named.iter().map(|der| CertificateDer::from(&der[..])));
+        let was_unsure = is_unsure.replace(true);
+        Ok(match exchange(line, server, TrustedServers::Of(roots.into()), action.clone()).await? {
+            HostResponse::Refused(text) => Err(JoinError { text, is_unsure: false, is_final: true }),
+            HostResponse::Deferred(text) => Err(JoinError { text, is_unsure: was_unsure, is_final: false }),
+            response => Ok((response, named.iter().map(|der| certificate_pem(der)).collect())),
+        })
+    };
+    let give_up = |Unanswered(failures)| {
+        let mut text = "no server has accepted the invitation:".to_string();
+        for (server, reason) in failures {
+            text += &format!("\n  {server}: {}", reason.replace(char::is_control, " "));
         }
-        if Instant::now() >= deadline || has_false_server && !is_unsure {
-            return Err(JoinError {
-                text: format!("no server has accepted the invitation:{}", problems.concat()),
-                is_unsure,
-                is_final: false,
-            });
-        }
-        sleep(RETRY_PAUSE).await;
-    }
+        JoinError { text, is_unsure: is_unsure.get(), is_final: false }
+    };
+    let ask_each =
+        async || match ask_any(&line.servers, Wait::HELD, |server| ask(server)).await.map_err(give_up) {
+            Err(error) if has_false_server.get() && !error.is_unsure => Ok(Err(error)),
+            result => result,
+        };
+    wait_until(RETRY_TIME.max(deadline - Instant::now()), STEADY, ask_each).await?
 }
 
 async fn exchange(
@@ -92,7 +76,5 @@ async fn exchange(
 ) -> Result<HostResponse, String> {
     let config =
         client_config(trusted, None, provider(), DEFAULT_VERSIONS).map_err(|error| error.to_string())?;
-    let request = HostRequest { action, origin: None, id: None };
-    let response = timeout(SERVER_WAIT, request.send_with(Arc::new(config), &line.server_name, server)).await;
-    response.map_err(|_| "it did not respond in time")?
+    HostRequest::from(action).send_with(Arc::new(config), &line.server_name, server).await
 }

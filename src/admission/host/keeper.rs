@@ -10,15 +10,16 @@ use std::{
 
 use rustls::pki_types::CertificateDer;
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{SetOnce, oneshot, watch},
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    files::Files,
     key::{DisplacedKeys, HostKey, HostProver, KEY_FILE, authority_key, is_credential_of},
-    known_servers::KnownServers,
     sidecar::SidecarKey,
+    standing::Objection,
     stored::{Stored, authorities},
 };
 use crate::decide::progress::Patience;
@@ -44,19 +45,20 @@ pub struct Keeper {
     pub(super) stored: watch::Sender<Arc<Stored>>,
     /// The keys to which each pool changes, and how far it is.
     pub(super) pools: Mutex<[(Vec<Secret>, KeyStep); 2]>,
-    pub(super) known_servers: KnownServers,
+    pub(super) files: Files,
     pub(crate) displaced: DisplacedKeys,
     /// The addresses at which servers have last called, or that members have named. The newest comes last.
     pub(super) heard: Mutex<Vec<(SocketAddr, Kind)>>,
     /// The last version of the secrets that each client agent has reported to this server as completed.
     pub(crate) completed: Mutex<BTreeMap<Key, u64>>,
     pub(crate) patience: Mutex<Patience>,
-    pub(super) hints: mpsc::Sender<Hint>,
-    pub(super) hint_queue: Mutex<Option<mpsc::Receiver<Hint>>>,
+    pub(super) hints: watch::Sender<Vec<Hint>>,
     /// Cancelled once this agent has secrets, or has tried to fetch them. Other members would refuse it before.
     pub may_join: CancellationToken,
     /// Cancelled once the servers have said that this host was removed.
     pub removed: CancellationToken,
+    /// The first objection of the servers to this agent.
+    pub objection: SetOnce<Objection>,
 }
 
 /// Addresses at which an operator expects a server.
@@ -94,16 +96,16 @@ impl Keeper {
             Some(key) => (key, None),
             None => (key_in_data(data_dir)?, Some(key_file)),
         };
-        let stored = data_dir.map(Stored::read).transpose().unwrap_or_else(|error| {
-            tracing::warn!(error, "cannot read the secrets of this host: it asks the servers for them");
-            None
-        });
-        let (stored, may_join) = (stored.unwrap_or_default(), CancellationToken::new());
+        let files = Files::new(data_dir, &path);
+        let stored = files.read();
         stored.apply_trust(tls);
+        if !stored.removed_servers.is_empty() {
+            stored.refuse_removed_servers(tls);
+        }
+        let may_join = CancellationToken::new();
         if stored.secrets.is_some() {
             may_join.cancel();
         }
-        let (hints, hint_queue) = mpsc::channel(HINTS_MAX);
         Ok(Some(Arc::new(Keeper {
             identity: identity.clone(),
             tls: tls.clone(),
@@ -111,13 +113,13 @@ impl Keeper {
             missing_key_file,
             stored: watch::Sender::new(stored.into()),
             pools: Mutex::default(),
-            known_servers: KnownServers::read(&path),
+            files,
             displaced: Arc::default(),
             heard: Mutex::default(),
             completed: Mutex::default(),
             patience: Mutex::default(),
-            hints,
-            hint_queue: Mutex::new(Some(hint_queue)),
+            hints: watch::Sender::default(),
+            objection: SetOnce::new(),
             may_join,
             removed: CancellationToken::new(),
         })))
@@ -174,8 +176,9 @@ impl Keeper {
     /// Fetches the secrets from a server that gossip cannot reach. Returns whether a join is worth another attempt.
     pub async fn find_server(&self, addresses: Vec<IpAddr>, kind: Kind) -> bool {
         let (reply, found) = oneshot::channel();
-        self.hints.try_send(Hint { addresses, kind, reply }).is_ok()
-            && timeout(HINT_WAIT, found).await == Ok(Ok(true))
+        let hint = Hint { addresses, kind, reply };
+        self.hints.send_modify(|hints| hints.extend((hints.len() < HINTS_MAX).then_some(hint)));
+        timeout(HINT_WAIT, found).await == Ok(Ok(true))
     }
 
     /// Returns the newest token of this host that it has fetched. A server uses it only once its catalog has it.

@@ -1,25 +1,18 @@
-//! The file in which an invited agent keeps what it has fetched from the servers. It replaces parts of the configuration,
-//! which the agent cannot write.
+//! All that an invited agent has learned from the servers. It replaces parts of the configuration, which the agent cannot write.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    path::Path,
     sync::Arc,
 };
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use lictor_catalog::{RotationStep, Secret, Text};
 use lictor_cluster::pki::first_certificate;
-use lictor_io::{
-    atomic_file,
-    net::tls::{Tls, Trust},
-};
+use lictor_io::net::tls::{InvitedHosts, Tls, Trust};
 use lictor_rpc::HostSecrets;
-
-/// Its name in the data directory.
-pub const SECRETS_FILE: &str = "host-secrets.json";
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -37,24 +30,20 @@ pub struct Stored {
     /// The gossip addresses of some client agents, by their names. They can say where the servers are.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) neighbours: BTreeMap<Text, SocketAddr>,
+    /// The last known servers of this datacenter. Those in `retry_join` may have moved long ago.
+    #[serde(skip)]
+    pub(super) servers: BTreeSet<SocketAddr>,
+    /// The accessor IDs in the certificates of removed servers. It only grows. A server has them in its catalog instead.
+    #[serde(skip)]
+    pub(super) removed_servers: BTreeSet<Uuid>,
+    /// The keys of the servers at the start. A host that loses its data after a rotation recognizes them only by these.
+    #[serde(skip)]
+    pub(super) former_server_keys: BTreeSet<Uuid>,
 }
 
 impl Stored {
-    /// Returns the default if there is no file.
-    pub fn read(data_dir: &Path) -> Result<Stored, String> {
-        let path = data_dir.join(SECRETS_FILE);
-        let invalid = || format!("{}: the file is damaged; expected JSON from lictor", path.display());
-        atomic_file::read(&path)?
-            .map_or(Ok(Stored::default()), |bytes| Stored::parse(&bytes).ok_or_else(invalid))
-    }
-
     pub fn parse(bytes: &[u8]) -> Option<Stored> {
         serde_json::from_slice(bytes).ok()
-    }
-
-    pub(super) fn write(&self, data_dir: &Path) -> Result<(), String> {
-        let bytes = serde_json::to_vec(self).map_err(|error| error.to_string())?;
-        atomic_file::write(&data_dir.join(SECRETS_FILE), &bytes)
     }
 
     /// Returns the last secrets from the servers. `None` until one has responded.
@@ -62,10 +51,22 @@ impl Stored {
         self.secrets.as_ref()
     }
 
+    /// Returns the keys with which a server needs no valid certificate.
+    pub(super) fn server_keys(&self) -> &BTreeSet<Uuid> {
+        self.secrets.as_ref().map_or(&self.former_server_keys, |secrets| &secrets.server_keys)
+    }
+
     /// Returns the certificates that have replaced those in `ca_file`, as PEM. `None` before the first rotation.
     pub fn rotated_authorities(&self) -> Option<String> {
         let secrets = self.secrets.as_ref().filter(|secrets| secrets.rotation.number > 0)?;
         Some(authorities(secrets).map(|pem| &**pem).collect())
+    }
+
+    /// Closes the connections of a client agent to the removed servers, and prevents new ones.
+    pub(super) fn refuse_removed_servers(&self, tls: &Tls) {
+        tls.change_automatic(|automatic| {
+            automatic.hosts = InvitedHosts::new(None, self.removed_servers.clone())
+        });
     }
 
     /// Makes TLS know the keys of the servers. Also replaces the authorities of `ca_file`, if there has been a rotation.

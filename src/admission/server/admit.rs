@@ -6,14 +6,13 @@
 use std::{
     net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use tokio::time::timeout;
 
 use crate::{
     authority::{sign_host, sign_https},
-    context::{Context, PrimaryUnreachable, addresses},
+    context::{Context, PrimaryUnreachable},
     decide::{
         attempts::Attempts,
         https,
@@ -26,12 +25,14 @@ use crate::{
 };
 use lictor_catalog::{
     Command, HostWrite, Invitation, Refusal, Secret, Subscribe, Table, Target, Text, WITH_HOST_CHANGES,
-    Watcher, acl::DefaultPolicy,
+    acl::DefaultPolicy, wait_until,
 };
 use lictor_cluster::{Consistency, Place, Sender, Server, WriteError, now, unix_nanos};
 use lictor_gossip::PoolEnded;
 use lictor_io::{clock, mutex::lock, random, task::spawn_blocking};
-use lictor_rpc::{HostAction, HostOrigin, HostRequest, HostResponse, Joined, RequestId, Standing};
+use lictor_rpc::{
+    HostAction, HostOrigin, HostRequest, HostResponse, Inquiry, Joined, RequestId, Standing, Wait, ask_any,
+};
 
 /// Answers the requests of invited hosts.
 pub struct Admissions {
@@ -62,12 +63,7 @@ pub enum AnswerError {
     /// The request was relayed, and the connection or the other server has failed.
     #[error("{0}")]
     Relay(String),
-    #[error("the server {0} did not respond in time")]
-    Timeout(SocketAddr),
 }
-
-/// Time limit for each server to which a request is relayed.
-const RELAY_WAIT: Duration = Duration::from_secs(3);
 
 impl Admissions {
     pub fn new(context: Arc<Context>, server: Arc<Server>) -> Admissions {
@@ -80,7 +76,9 @@ impl Admissions {
         let is_from_host = origin.is_none();
         let origin = origin.unwrap_or_else(|| self.origin(&action, from));
         if let HostAction::Secrets(request) = &action {
-            return self.answer_secrets(request, origin, is_from_host, id).await;
+            let secrets = self.answer_secrets(request, origin, is_from_host, id);
+            let asks_more = is_from_host && (request.inquiry.is_some() || request.needs_removed_servers);
+            return if asks_more { Ok(self.add_status(request, from, secrets).await) } else { secrets.await };
         }
         let address = origin.address;
 
@@ -180,19 +178,16 @@ impl Admissions {
         // A former leader may have had the address of this server.
         let own = SocketAddr::from((cluster.identity().advertise, cluster.identity().server_port));
         let servers = match position {
-            Position::Secondary => addresses(&client),
+            Position::Secondary => client.addresses(),
             Position::Leader | Position::Follower => Vec::from_iter(leader.filter(|leader| *leader != own)),
         };
         let request = HostRequest { action, origin: Some(origin), id };
-        let mut last_error = AnswerError::NoLeader;
-        for server in servers {
-            last_error = match timeout(RELAY_WAIT, request.send(client.connector(), server)).await {
-                Ok(Ok(response)) => return Ok(response),
-                Ok(Err(error)) => AnswerError::Relay(error),
-                Err(_) => AnswerError::Timeout(server),
-            };
+        if servers.is_empty() {
+            return Err(AnswerError::NoLeader);
         }
-        Err(last_error)
+        let response =
+            ask_any(&servers, Wait::RELAYED, |server| request.send(client.connector(), server)).await;
+        response.map_err(|error| AnswerError::Relay(error.to_string()))
     }
 
     async fn execute(&self, action: HostAction, origin: HostOrigin) -> Result<HostResponse, AnswerError> {
@@ -233,25 +228,12 @@ impl Admissions {
             }
             HostAction::Withdraw { token } => self.withdraw(&token).await,
             HostAction::Standing { token, node_id, address, is_copy } => {
-                let examine =
-                    || self.decide(|situation| situation.examine(&token, &node_id.to_string(), address));
-                let (node, standing) = match examine() {
-                    Finding::Unknown => {
-                        return Ok(HostResponse::Deferred(SignError::UnknownHost.to_string()));
-                    }
-                    Finding::Removed => return Ok(HostResponse::Standing(Standing::Removed)),
-                    // The ping reaches the asking agent itself if the pool has accepted its address meanwhile.
-                    Finding::Twin { node, address: original }
-                        if self.responds(&node).await && matches!(examine(), Finding::Twin { .. }) =>
-                    {
-                        (node, Standing::Copy { original })
-                    }
-                    Finding::Twin { node, .. } | Finding::Alone { node } => (node, Standing::Good),
-                };
-                if (is_copy || standing != Standing::Good) && !address.is_unspecified() {
-                    self.server.report_copy(&node, address, origin.address);
-                }
-                Ok(HostResponse::Standing(standing))
+                let standing =
+                    self.standing(&Inquiry { token, node_id, address }, is_copy, origin.address).await;
+                Ok(standing.map_or(
+                    HostResponse::Deferred(SignError::UnknownHost.to_string()),
+                    HostResponse::Standing,
+                ))
             }
             HostAction::Secrets(request) => self.answer_secrets(&request, origin, false, None).await,
             HostAction::Keyring(change) => self.change_keys(&change).await,
@@ -269,6 +251,27 @@ impl Admissions {
                 Ok(HostResponse::Withdrawn)
             }
         }
+    }
+
+    /// Decides whether an agent may act as its host, and reports a copy. Returns `None` for an unknown host.
+    pub(super) async fn standing(&self, agent: &Inquiry, is_copy: bool, from: IpAddr) -> Option<Standing> {
+        let node_id = agent.node_id.to_string();
+        let examine = || self.decide(|situation| situation.examine(&agent.token, &node_id, agent.address));
+        let (node, standing) = match examine() {
+            Finding::Unknown => return None,
+            Finding::Removed => return Some(Standing::Removed),
+            // The ping reaches the asking agent itself if the pool has accepted its address meanwhile.
+            Finding::Twin { node, address: original }
+                if self.responds(&node).await && matches!(examine(), Finding::Twin { .. }) =>
+            {
+                (node, Standing::Copy { original })
+            }
+            Finding::Twin { node, .. } | Finding::Alone { node } => (node, Standing::Good),
+        };
+        if (is_copy || standing != Standing::Good) && !agent.address.is_unspecified() {
+            self.server.report_copy(&node, agent.address, from);
+        }
+        Some(standing)
     }
 
     async fn authorities(&self) -> Result<Vec<Vec<u8>>, AnswerError> {
@@ -331,14 +334,10 @@ impl Admissions {
     /// Waits a moment until this server has a token. Another datacenter must copy it before the new agent can use it.
     /// Returns whether it has arrived.
     pub(crate) async fn wait_for_token(&self, token: &Secret) -> bool {
-        let raft = self.server.raft();
-        let mut watcher = Watcher::new(raft, vec![Table::AclTokens.topic()]);
-        let arrived = async {
-            while raft.catalog().token_by_secret(&token.0).is_none() {
-                watcher.changed().await;
-            }
-        };
-        timeout(RELAY_WAIT, arrived).await.is_ok()
+        let topics = vec![Table::AclTokens.topic()];
+        let arrived =
+            wait_until(self.server.raft(), topics, |catalog| catalog.token_by_secret(&token.0).map(drop));
+        timeout(Wait::RELAYED.0, arrived).await.is_ok()
     }
 
     /// Adds the gossip key, the settings and the server addresses of this datacenter.

@@ -5,14 +5,12 @@ use std::{net::SocketAddr, sync::Arc};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use crate::{
-    context::Context,
-    gossip_port::{VISIT_WAIT, call},
-};
+use crate::{context::Context, gossip_port::call};
 use lictor_catalog::{Catalog, Subscribe, fold_key};
 use lictor_gossip::Status;
 use lictor_io::pace::SLOW;
 use lictor_raft::Raft;
+use lictor_rpc::Wait;
 
 /// Maximum number of missing hosts that a server calls at once. If there are more, each round chooses others.
 const CALLS_MAX: usize = 64;
@@ -23,7 +21,7 @@ pub async fn call_missing(context: Arc<Context>, raft: Raft) {
     let call_some = async move || {
         if raft.is_leader() || raft.leader().is_none() {
             let chosen = fastrand::choose_multiple(missing(&context, &raft.catalog()), CALLS_MAX);
-            join_all(chosen.into_iter().map(|member| timeout(VISIT_WAIT, call(&context, member)))).await;
+            join_all(chosen.into_iter().map(|member| timeout(Wait::DIRECT.0, call(&context, member)))).await;
         }
     };
     driver.run(call_some).await

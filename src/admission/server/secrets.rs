@@ -3,11 +3,16 @@
 //! A request passes through one server at most. A server that has missed the start of a rotation still believes false
 //! certificates, so it must not pass on what another one claims about a host.
 
+use std::net::IpAddr;
+
+use tokio::time::timeout;
+
 use super::admit::{Admissions, AnswerError, now_or_latest, propose};
 use crate::{
     decide::{
         place::Position,
         progress::has_tokens,
+        remove::removed_servers,
         secrets::{self, Sender},
         sign::SignError,
     },
@@ -17,7 +22,8 @@ use lictor_catalog::{HostWrite, SecretsWrite, Subscribe, WITH_HOST_CHANGES, fold
 use lictor_gossip::Kind;
 use lictor_io::{mutex::lock, net::tls::host_key_id};
 use lictor_rpc::{
-    HostAction, HostOrigin, HostResponse, KeyStep, KeyringChange, RequestId, SecretsRequest, SecretsResponse,
+    HostAction, HostOrigin, HostResponse, HostStatus, KeyStep, KeyringChange, RequestId, SecretsRequest,
+    SecretsResponse, Standing, Wait,
 };
 
 const NOT_MANAGED: &str = "these servers hand out no secrets, because they were secured by hand";
@@ -55,6 +61,24 @@ impl Admissions {
             self.add_own_pool(keeper, request, response).await?;
         }
         Ok(response)
+    }
+
+    /// Adds what the host has asked for besides its secrets. The host gets that in time even if the leader does not respond.
+    pub(super) async fn add_status(
+        &self,
+        request: &SecretsRequest,
+        from: IpAddr,
+        secrets: impl Future<Output = Result<HostResponse, AnswerError>>,
+    ) -> HostResponse {
+        let secrets = timeout((Wait::RELAYED.0 + Wait::DIRECT.0) / 2, secrets);
+        let standing = async { self.standing(request.inquiry.as_ref()?, false, from).await }.await;
+        let secrets = match standing {
+            None | Some(Standing::Good) => secrets.await.unwrap_or(Err(AnswerError::NoLeader)),
+            Some(_) => Ok(HostResponse::Deferred("this agent may not act as its host".into())),
+        };
+        let list = || removed_servers(&self.server.raft().catalog(), self.context.datacenter());
+        let removed_servers = request.needs_removed_servers.then(list);
+        HostResponse::Status(HostStatus { standing, removed_servers, ..secrets.into() }.into())
     }
 
     /// Records that a client agent of this datacenter has completed a step of a rotation.
@@ -111,7 +135,7 @@ impl Admissions {
             }
             Sender::Host { .. } | Sender::UnknownKey => HostResponse::UnknownKey,
             Sender::Refused(_) if !is_leader => return Ok(None),
-            // A removed host learns of its removal through another request.
+            // A removed host learns of its removal from its standing.
             Sender::Refused(error @ SignError::UnknownHost) => HostResponse::Deferred(error.to_string()),
             Sender::Refused(error) => HostResponse::Refused(error.to_string()),
         }))
@@ -170,6 +194,7 @@ impl Admissions {
                 (Kind::Wan, self.context.wan_pool.as_ref(), &mut secrets.wan_keys, member)
             }
         };
+        response.datacenter_id = self.server.raft().datacenter_id().filter(|_| is_neighbour);
         let (target, step) = keeper.key_progress(kind);
         (response.member, response.step) =
             (member.map(Into::into), if target == *keys { step } else { KeyStep::Accept });

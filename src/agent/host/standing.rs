@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use crate::shared::Shared;
-use lictor_admission::host::standing::{Objection, wait_for_objection};
-use lictor_cluster::join::JoinAddress;
+use lictor_admission::host::standing::Objection;
 use lictor_io::problems::Code;
 
 /// Lets a removed host leave, so that its name is free. It keeps running, because it may be the name server of its host.
-/// Other objections end the agent. Never returns.
-pub async fn follow(shared: Arc<Shared>, joins: Vec<JoinAddress>) {
+/// Other objections end the agent. Never returns on an invited host.
+pub async fn follow(shared: Arc<Shared>) {
+    let Some(keeper) = &shared.keeper else { return };
     let job = shared.cluster.supervisor().job(Code::HostRemoved);
-    match wait_for_objection(shared.admission_context(), joins).await {
+    match keeper.objection.wait().await.clone() {
         Objection::Removed => {
             let row = Code::HostRemoved.row();
             tracing::error!("{}; {}", row.summary, row.advice);

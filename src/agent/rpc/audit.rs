@@ -223,6 +223,7 @@ impl Handler for AuditedHandler {
                 matches!(&result, Ok(HostResponse::Joined(joined)) if !joined.replication_token.0.is_empty());
             entry.finish(match &result {
                 Ok(HostResponse::Refused(_) | HostResponse::Deferred(_)) => Outcome::new(Verdict::Denied),
+                Ok(HostResponse::Status(status)) if status.secrets.is_err() => Outcome::new(Verdict::Denied),
                 Ok(_) => OK,
                 Err(_) => Outcome::new(Verdict::Unknown),
             });

@@ -7,20 +7,26 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep, timeout};
+use futures_util::StreamExt;
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::layout::{Layout, stored_secrets};
 use crate::client::Client;
-use lictor_admission::host::standing;
+use lictor_admission::host::stored_servers;
 use lictor_catalog::Secret;
 use lictor_cluster::{TokenPurpose, local::node_id};
 use lictor_config::Config;
-use lictor_io::net::{
-    reachable_address,
-    tls::{Loaded, Tls},
+use lictor_io::{
+    net::{
+        reachable_address,
+        tls::{Loaded, Tls},
+    },
+    pace::{MODERATE, wait_until},
 };
-use lictor_rpc::{AgentTls, Connector, HostAction, HostRequest, HostResponse, Standing};
+use lictor_rpc::{
+    AgentTls, Connector, HostAction, HostRequest, HostResponse, Standing, Unanswered, Wait, ask_all, ask_any,
+};
 
 /// The servers of the host's datacenter.
 pub struct Servers {
@@ -30,11 +36,8 @@ pub struct Servers {
     node_id: Uuid,
 }
 
-/// Time limit for each server.
-const SERVER_WAIT: Duration = Duration::from_secs(5);
 /// Time for which the servers are asked again, for example during an election.
 const RETRY_TIME: Duration = Duration::from_secs(10);
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Returns a client for the agent of a host, with the token of that host.
 pub fn own_client(layout: &Layout, config: &Config) -> Result<Client, String> {
@@ -47,7 +50,7 @@ impl Servers {
     pub fn new(config: &Config, data_dir: &Path, mut known: Vec<SocketAddr>) -> Result<Servers, String> {
         let joins = config.agent.pool.joining.addresses.iter();
         let configured = joins.filter_map(|join| Some(SocketAddr::new(join.ip()?, config.server_port)));
-        for server in standing::stored_servers(data_dir).into_iter().chain(configured) {
+        for server in stored_servers(data_dir).into_iter().chain(configured) {
             if !known.contains(&server) {
                 known.push(server);
             }
@@ -68,17 +71,29 @@ impl Servers {
         })
     }
 
-    /// Asks whether the agent at `address` may act as this host. `None` if no server responds.
+    /// Asks whether the agent at `address` may act as this host. Any objection counts, because the other servers may not know
+    /// its reason yet. `None` if no server responds.
     pub async fn standing(&self, address: IpAddr, is_copy: bool) -> Option<Standing> {
         let action =
             HostAction::Standing { token: self.token.clone(), node_id: self.node_id, address, is_copy };
-        standing::ask(&self.connector, &self.addresses, action).await
+        let request = HostRequest::from(action);
+        let mut responses =
+            ask_all(&self.addresses, Wait::DIRECT, |server| request.send(&self.connector, server));
+        let mut standing = None;
+        while matches!(standing, None | Some(Standing::Good))
+            && let Some(response) = responses.next().await
+        {
+            if let Ok(HostResponse::Standing(found)) = response {
+                standing = Some(found);
+            }
+        }
+        standing
     }
 
     /// Returns whether a server responds right now. Gossip notices a failure only after some seconds.
     pub async fn responds(&self, server: SocketAddr) -> bool {
         let request = HostRequest { action: HostAction::Authorities, origin: None, id: None };
-        matches!(timeout(SERVER_WAIT, request.send(&self.connector, server)).await, Ok(Ok(_)))
+        matches!(timeout(Wait::DIRECT.0, request.send(&self.connector, server)).await, Ok(Ok(_)))
     }
 
     /// Returns the certificate authorities that this host trusts, as DER.
@@ -88,36 +103,22 @@ impl Servers {
 
     /// Asks for which hosts an invitation is. `None` if no server can say.
     pub async fn describe_invitation(&self, id: Uuid) -> Option<HostResponse> {
-        let action = HostAction::DescribeInvitation { token: self.token.clone(), id };
-        let request = HostRequest { action, origin: None, id: None };
-        for server in &self.addresses {
-            if let Ok(Ok(response)) = timeout(SERVER_WAIT, request.send(&self.connector, *server)).await {
-                return Some(response);
-            }
-        }
-        None
+        let request = HostRequest::from(HostAction::DescribeInvitation { token: self.token.clone(), id });
+        ask_any(&self.addresses, Wait::DIRECT, |server| request.send(&self.connector, server)).await.ok()
     }
 
     /// Ends the token and the certificate of this host, and frees its name.
-    ///
-    /// # Errors
-    /// Returns the last failure if no server has confirmed that.
-    pub async fn leave(&self) -> Result<(), String> {
-        let request =
-            HostRequest { action: HostAction::Leave { token: self.token.clone() }, origin: None, id: None };
-        let deadline = Instant::now() + RETRY_TIME;
-        let mut failure = "no other server is known".to_string();
-        for server in self.addresses.iter().cycle() {
-            failure = match timeout(SERVER_WAIT, request.send(&self.connector, *server)).await {
-                Ok(Ok(HostResponse::Withdrawn)) => return Ok(()),
-                Ok(Err(error)) => format!("{server}: {error}"),
-                Ok(Ok(_)) | Err(_) => format!("{server} did not confirm it in time"),
-            };
-            if Instant::now() >= deadline {
-                break;
-            }
-            sleep(RETRY_PAUSE).await;
-        }
-        Err(failure)
+    pub async fn leave(&self) -> Result<(), Unanswered> {
+        let request = HostRequest::from(HostAction::Leave { token: self.token.clone() });
+        let ask = async |server| match request.send(&self.connector, server).await {
+            Ok(HostResponse::Withdrawn) => Ok(()),
+            Ok(_) => Err(format!("{server} did not confirm it")),
+            Err(error) => Err(format!("{server}: {error}")),
+        };
+        let time_limit = if self.addresses.is_empty() { Duration::ZERO } else { RETRY_TIME };
+        wait_until(time_limit, MODERATE, async || {
+            ask_any(&self.addresses, Wait::HELD, |server| ask(server)).await
+        })
+        .await
     }
 }

@@ -26,10 +26,7 @@ use lictor_admission::{
     InvitationLine, SEED_FILE, SNAPSHOT_FILE, Seed,
     authority::create_first_authority,
     decide::address::Choice,
-    host::{
-        HostKey, join,
-        standing::{SERVERS_FILE, store_first_servers},
-    },
+    host::{HostKey, SERVERS_FILE, join},
 };
 use lictor_catalog::{HostRole, Invitation, Secret, check_host_name};
 use lictor_cluster::data_dir::BACKUPS_DIRECTORY;
@@ -340,7 +337,8 @@ impl Setup {
         if joined.role == HostRole::Datacenter {
             Seed::default().write(&self.layout.data)?;
         } else if let Origin::Invited(line) = &self.origin {
-            store_first_servers(&self.layout.data, &line.servers)?;
+            // These servers may have other ports than this agent.
+            atomic_file::write_json(&self.layout.data.join(SERVERS_FILE), &line.servers)?;
         }
         self.write(AUTHORITY, authorities)?;
         let no_tokens = KeptTokens::default();

@@ -22,6 +22,16 @@ impl Client {
         self.shared.servers().pick(tried, Instant::now().into_std()).map(|server| server.address)
     }
 
+    /// Returns all servers, with the best one first.
+    #[doc(hidden)]
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        let mut all = Vec::new();
+        while let Some(server) = self.server_except(&all) {
+            all.push(server);
+        }
+        all
+    }
+
     /// Returns the server that the next call uses, unless it has failed recently.
     pub fn preferred_server(&self) -> Option<SocketAddr> {
         self.shared.servers().preferred(Instant::now().into_std())

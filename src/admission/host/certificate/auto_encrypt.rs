@@ -5,9 +5,9 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::renewal::{Certificate, Held, Messages, Retries, SERVER_WAIT, Source, WRONG_CLOCK_PAUSE};
+use super::renewal::{Certificate, Held, Messages, Retries, Source, WRONG_CLOCK_PAUSE};
 use crate::context::Context;
 use lictor_cluster::{
     Identity,
@@ -17,7 +17,7 @@ use lictor_io::{
     clock,
     pace::{PATIENT_RETRIES, poll},
 };
-use lictor_rpc::{CallError, EnrollRequest};
+use lictor_rpc::{CallError, EnrollRequest, Wait, ask_any};
 
 /// Gets certificates from the authority of the mesh.
 pub struct AutoEncrypt;
@@ -54,18 +54,12 @@ impl Source for AutoEncrypt {
             [vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()], settings.addresses].concat();
         let created = create_request(&id, &dns_names, &addresses)?;
         let request = EnrollRequest { csr: created.request, token: context.cluster.tokens().own() };
-        let (rpc, mut tried, mut problems) = (context.cluster.rpc(), Vec::new(), Vec::new());
-        while let Some(server) = rpc.server_except(&tried) {
-            match timeout(SERVER_WAIT, request.send(rpc.connector(), server)).await {
-                Ok(Ok(chain)) => return Certificate::parse(created.key + &chain),
-                Ok(Err(problem)) => problems.push(problem),
-                Err(_) => problems.push(format!("the server {server} did not respond in time")),
-            }
-            tried.push(server);
+        let rpc = context.cluster.rpc();
+        match ask_any(&rpc.addresses(), Wait::HELD, |server| request.send(rpc.connector(), server)).await {
+            Ok(chain) => Certificate::parse(created.key + &chain),
+            Err(error) if error.0.is_empty() => Err(CallError::NoServers.to_string()),
+            Err(error) => Err(error.to_string()),
         }
-        problems.sort();
-        problems.dedup();
-        Err(if problems.is_empty() { CallError::NoServers.to_string() } else { problems.join("; ") })
     }
 
     fn keep_time(_: &CertificateInfo) -> Duration {

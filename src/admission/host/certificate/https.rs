@@ -6,10 +6,13 @@ use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, timeout};
 use x509_parser::extensions::GeneralName;
 
-use super::renewal::{Certificate, Held, Messages, Retries, SERVER_WAIT, Source, WRONG_CLOCK_PAUSE};
+use super::{
+    renewal::{Certificate, Held, Messages, Retries, Source, WRONG_CLOCK_PAUSE},
+    signing::{ask_servers, is_due, now_secs, parse_new},
+};
 use crate::{
     authority::{HTTPS_CERTIFICATE_SECS, sign_https},
-    context::{Context, addresses},
+    context::Context,
     decide::https::statement,
 };
 use lictor_catalog::Subscribe;
@@ -17,8 +20,8 @@ use lictor_cluster::{
     data_dir::HTTPS_CERTIFICATE_FILE,
     pki::{CertificateInfo, first_certificate, key_pem, new_key, parse_certificate, request_pem},
 };
-use lictor_io::{backoff::Backoff, clock, net::tls::Automatic, pace::SLOW};
-use lictor_rpc::{HostAction, HostOrigin, HostRequest, HostResponse, HttpsRequest};
+use lictor_io::{backoff::Backoff, net::tls::Automatic, pace::SLOW};
+use lictor_rpc::{HostAction, HostOrigin, HostRequest, HttpsRequest};
 
 /// Gets certificates for HTTPS from the authority of the invited agents.
 pub struct Https;
@@ -66,15 +69,10 @@ impl Source for Https {
             request,
         };
         let accept = |signed: String| {
-            let certificate = Certificate::parse(key.clone() + &signed)?;
-            let end_secs = certificate.info.not_after;
             if !keeper.has_current_issuer(&first_certificate(&signed)?) {
                 return Err("a server has another authority than this agent".to_string());
             }
-            match is_due(end_secs) && former.is_some_and(|former| end_secs < former.not_after) {
-                true => Err("the clock of a server is behind".to_string()),
-                false => Ok(certificate),
-            }
+            parse_new(key.clone() + &signed, former, HTTPS_CERTIFICATE_SECS)
         };
 
         // A server states its address. That of a client agent is the one that a server of its datacenter sees.
@@ -84,7 +82,7 @@ impl Source for Https {
             is_name_taken: false,
             is_address_shared: false,
         });
-        let mut problem = "no server is known".to_string();
+        let mut problem = None;
         if let Some((raft, origin)) =
             context.cluster.raft().filter(|_| context.is_in_primary()).zip(origin.as_ref())
         {
@@ -92,7 +90,7 @@ impl Source for Https {
             let signed = sign_https(&raft.catalog(), (&request, origin), &domain, now_secs());
             match signed.map_err(|error| error.to_string()).and_then(accept) {
                 Ok(certificate) => return Ok(certificate),
-                Err(error) => problem = error,
+                Err(error) => problem = Some(error),
             }
         }
 
@@ -101,23 +99,12 @@ impl Source for Https {
             false => context.cluster.rpc().clone(),
         };
         let request = HostRequest { action: HostAction::SignHttps(request.into()), origin, id: None };
-        for server in addresses(&client) {
-            problem = match timeout(SERVER_WAIT, request.send(client.connector(), server)).await {
-                Ok(Ok(HostResponse::Signed(signed))) => match accept(signed) {
-                    Ok(certificate) => return Ok(certificate),
-                    Err(error) => error,
-                },
-                Ok(Ok(HostResponse::Refused(reason) | HostResponse::Deferred(reason)) | Err(reason)) => {
-                    reason
-                }
-                _ => format!("the server {server} did not respond in time"),
-            };
-        }
-        Err(problem)
+        ask_servers(&[client], &request, &accept, problem).await
     }
 
     fn keep_time(info: &CertificateInfo) -> Duration {
-        if is_due(info.not_after) { WRONG_CLOCK_PAUSE } else { Duration::from_secs(1) }
+        let is_due_already = is_due(info.not_after, HTTPS_CERTIFICATE_SECS, now_secs());
+        if is_due_already { WRONG_CLOCK_PAUSE } else { Duration::from_secs(1) }
     }
 
     async fn due(context: &Context, held: &Held) {
@@ -131,7 +118,7 @@ impl Source for Https {
         while is_current
             && (start.elapsed() < held.keep_time
                 || held.outlasts_clock(HTTPS_CERTIFICATE_SECS)
-                || !is_due(end_secs))
+                || !is_due(end_secs, HTTPS_CERTIFICATE_SECS, now_secs()))
             && (has_address || start.elapsed() < ADDRESS_PAUSE)
         {
             if timeout(SLOW, changes.changed()).await.is_ok() {
@@ -163,13 +150,4 @@ fn has_address(certificate: &[u8]) -> bool {
             names.value.general_names.iter().any(|name| matches!(name, GeneralName::IPAddress(_)))
         })
     })
-}
-
-/// Returns whether a third of a certificate's life has passed, or a clock that was far ahead has signed it.
-fn is_due(end_secs: i64) -> bool {
-    !(HTTPS_CERTIFICATE_SECS * 2 / 3..HTTPS_CERTIFICATE_SECS * 2).contains(&(end_secs - now_secs()))
-}
-
-fn now_secs() -> i64 {
-    clock::utc().timestamp()
 }

@@ -7,6 +7,7 @@ mod auto_encrypt;
 mod https;
 mod invited;
 mod renewal;
+mod signing;
 
 pub use auto_encrypt::{AutoEncrypt, agent_id};
 pub use https::Https;

@@ -87,8 +87,6 @@ pub struct Held {
 /// Time for which a stored certificate is kept although it seems to be from the future.
 const CLOCK_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Time limit for each server. A server holds the request for 7 s while it has no leader.
-pub const SERVER_WAIT: Duration = Duration::from_secs(10);
 /// Pause before the wall clock is believed, if a new certificate already disagrees with it. A host with a wrong clock
 /// would request one certificate after the other.
 pub const WRONG_CLOCK_PAUSE: Duration = Duration::from_secs(5 * 60);

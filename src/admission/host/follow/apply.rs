@@ -1,6 +1,11 @@
 //! Passes the secrets of this agent on to TLS, the tokens and gossip, saves them, and announces how far the agent is.
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::time::timeout;
 
@@ -10,7 +15,6 @@ use crate::{
     decide::progress::{self, Progress, Stage, TAG},
     host::{
         fetch::Fetcher,
-        keeper::Keeper,
         stored::{Stored, authorities},
     },
     server::overview::awaited,
@@ -44,6 +48,9 @@ impl Follower {
             return;
         }
         stored.apply_trust(&context.tls);
+        if stored.removed_servers != former.removed_servers {
+            stored.refuse_removed_servers(&context.tls);
+        }
         let is_control_new = control_inputs(&stored) != control_inputs(&former);
         let former_controls = Vec::from_iter(self.pools.iter().map(|pool| keeper.control(pool.kind)));
         keeper.stored.send_replace(stored.into());
@@ -62,7 +69,7 @@ impl Follower {
     pub(super) async fn apply(&mut self) {
         let (context, keeper) = (self.fetcher.context.clone(), self.fetcher.keeper.clone());
         let (stored, is_server) = (keeper.stored(), context.cluster.identity().server);
-        let Some(secrets) = &stored.secrets else { return };
+        let Some(secrets) = &stored.secrets else { return self.save().await };
         for pool in &mut self.pools {
             if pool.proves_until.take_if(|until| *until <= now()).is_some() {
                 pool.pool.set_control(keeper.control(pool.kind)).await;
@@ -78,32 +85,13 @@ impl Follower {
         let has_keys = self.pools.iter().all(|pool| pool.steps.is_done());
         let requires_proofs = stored.requires_proofs || secrets.are_managed && has_keys;
         let (token, replication_token) = self.usable_tokens(&stored, secrets);
-        let mut primary_servers = stored.primary_servers.clone();
-        if self.fetcher.is_secondary_server() && self.sees_primary() {
-            let current =
-                Vec::from_iter(self.fetcher.current_servers().into_iter().map(|(server, _)| server));
-            if current.iter().any(|server| !primary_servers.contains(server)) {
-                primary_servers = current.into_iter().collect();
-            }
-        }
-        let changed = (requires_proofs, &token, &replication_token, &primary_servers);
-        if changed
-            != (stored.requires_proofs, &stored.token, &stored.replication_token, &stored.primary_servers)
+        if (requires_proofs, &token, &replication_token)
+            != (stored.requires_proofs, &stored.token, &stored.replication_token)
         {
-            self.store(|it| {
-                *it = Stored {
-                    secrets: it.secrets.take(),
-                    neighbours: std::mem::take(&mut it.neighbours),
-                    requires_proofs,
-                    token,
-                    replication_token,
-                    primary_servers,
-                }
+            self.store(|stored| {
+                *stored = Stored { requires_proofs, token, replication_token, ..stored.clone() }
             })
             .await;
-        }
-        if let Some(neighbours) = self.new_neighbours(&stored) {
-            self.store(|stored| stored.neighbours = neighbours).await;
         }
         self.save().await;
 
@@ -170,16 +158,16 @@ impl Follower {
     }
 
     /// Saves the state in the background, because the keys must also change while the disk hangs.
-    async fn save(&mut self) {
+    pub(super) async fn save(&mut self) {
         let keeper = self.fetcher.keeper.clone();
         let current = keeper.stored();
         if Arc::ptr_eq(&current, &self.saved) {
             return;
         }
-        let data_dir = self.fetcher.context.data_dir.clone();
+        let saved = self.saved.clone();
         let (stored, mut write) = self.saving.take().unwrap_or_else(|| {
             let content = current.clone();
-            let write = spawn_blocking(move || write_files(&keeper, &content, data_dir));
+            let write = spawn_blocking(move || keeper.files.write(&content, &saved));
             (current, spawn(async { write.await.map_err(|error| error.to_string()).flatten() }))
         });
         let Ok(written) = timeout(SAVE_WAIT, &mut write).await else {
@@ -188,8 +176,29 @@ impl Follower {
         };
         let result = written.map_err(|error| error.to_string()).flatten();
         self.saves.report(&result);
+        let has_removals = stored.removed_servers != self.saved.removed_servers;
+        self.removal_saves.report(if has_removals { &result } else { &Ok(()) });
         if result.is_ok() {
             self.saved = stored;
+        }
+    }
+
+    /// Stores where this host can find the servers after a restart. A list changes only if it lacks a current address.
+    pub(super) async fn remember_addresses(&mut self) {
+        let stored = self.fetcher.keeper.stored();
+        let servers = BTreeSet::from_iter(self.fetcher.context.cluster.rpc().addresses());
+        if self.is_accepted() && !servers.is_subset(&stored.servers) {
+            self.store(|stored| stored.servers = servers).await;
+        }
+        if self.fetcher.is_secondary_server() && self.sees_primary() {
+            let servers =
+                BTreeSet::from_iter(self.fetcher.current_servers().into_iter().map(|(server, _)| server));
+            if !servers.is_subset(&stored.primary_servers) {
+                self.store(|stored| stored.primary_servers = servers).await;
+            }
+        }
+        if let Some(neighbours) = self.new_neighbours(&stored) {
+            self.store(|stored| stored.neighbours = neighbours).await;
         }
     }
 
@@ -212,18 +221,6 @@ impl Follower {
         (chosen.len() > remaining)
             .then(|| chosen.into_iter().map(|(name, member)| (name.clone(), member.address)).collect())
     }
-}
-
-fn write_files(keeper: &Keeper, stored: &Stored, data_dir: Option<PathBuf>) -> Result<(), String> {
-    if let Some(Err(error)) =
-        stored.secrets.as_ref().map(|secrets| keeper.known_servers.write(&secrets.server_keys))
-    {
-        tracing::info!(
-            error,
-            "cannot save the keys of the servers; with an empty data directory, this host may need ca.pem"
-        );
-    }
-    data_dir.map_or(Ok(()), |folder| stored.write(&folder))
 }
 
 impl FollowedPool {

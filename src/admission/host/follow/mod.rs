@@ -1,10 +1,10 @@
-//! Keeps the secrets of this agent current: decides when to ask the servers, and uses their answer.
+//! The loop that keeps an invited agent current: it decides when to ask the servers, and uses what it believes of their answers.
 
 mod apply;
+mod removals;
 mod report;
 
 use std::{
-    future::pending,
     net::IpAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -12,24 +12,29 @@ use std::{
 
 use tokio::{
     sync::{
-        broadcast::{self, error::RecvError},
-        mpsc, watch,
+        broadcast::{self},
+        watch,
     },
     time::{sleep, timeout},
 };
 
 use super::{
-    fetch::{Answer, Candidate, FetchError, Fetcher, Joins},
+    fetch::{Candidate, Fetcher, Joins, choose},
     keeper::{Hint, Keeper},
     steps::Steps,
     stored::Stored,
 };
 use crate::{context::Context, decide::progress::Progress};
-use lictor_catalog::{HostAgent, Secret, Subscribe, Table, Watcher};
+use lictor_catalog::{HostAgent, Secret, Subscribe, Table, changes_of};
 use lictor_cluster::{ServerView, now};
 use lictor_gossip::{Kind, OpenError, Pool, Status, UserEvent};
-use lictor_io::{backoff::Backoff, mutex::lock, problems::Code, supervisor::Job};
-use lictor_rpc::{HostSecrets, SecretsRequest};
+use lictor_io::{
+    mutex::lock,
+    pace::{PATIENT_RETRIES, SLOW, STEADY, URGENT_RETRIES},
+    problems::Code,
+    supervisor::Job,
+};
+use lictor_rpc::{HostSecrets, NoSecrets, SecretsRequest, SecretsResponse};
 
 struct Follower {
     fetcher: Fetcher,
@@ -54,6 +59,11 @@ struct Follower {
     logged: String,
     fetches: Job,
     saves: Job,
+    removal_saves: Job,
+    digests: removals::Digests,
+    /// Changes when a server rejects the certificate of this agent.
+    rejections: watch::Receiver<()>,
+    events: broadcast::Receiver<UserEvent>,
 }
 
 type Write = tokio::task::JoinHandle<Result<(), String>>;
@@ -71,14 +81,8 @@ struct FollowedPool {
 /// Name of the event with which a host passes on the address of a server that gossip cannot reach.
 const SERVER_EVENT: &str = "lictor:server";
 
-const INTERVAL: Duration = Duration::from_secs(1);
-
 /// Least time between two rounds.
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// Pauses between requests for missing secrets. Requests that only report this agent's state are repeated less often.
-const RETRIES: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(8));
-const REPORT_RETRIES: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(30));
 
 /// Number of requests without a response after which the log advises a join.
 const ADVICE_ATTEMPTS: u32 = 6;
@@ -94,51 +98,37 @@ const GOSSIP_WAIT: Duration = Duration::from_secs(1);
 
 /// Never returns.
 pub async fn follow(context: Arc<Context>, keeper: Arc<Keeper>, joins: Joins) {
-    let Some(hints) = lock(&keeper.hint_queue).take() else { return };
-    let fetcher = Fetcher { context, keeper, joins, primary_named_at: None };
-    let follower = Follower::new(fetcher.clone());
+    let rejections = watch::Sender::new(());
+    let pool = context.pool.clone();
+    let mut driver = context.driver("following the servers").every(STEADY).resting(PAUSE);
+    driver = driver
+        .on_change(pool.members())
+        .on_change(keeper.hints.subscribe())
+        .on_change(rejections.subscribe());
+    driver = driver.on(move || {
+        let mut events = pool.events();
+        async move { events.recv().await }
+    });
+    if let Some(raft) = context.cluster.raft() {
+        driver = driver.on(changes_of(raft, vec![Table::AgentsAuthority.topic(), Table::AclTokens.topic()]));
+    }
+    let servers = ServerView::new(context.pool.members()).into();
+    let fetcher = Fetcher { context: context.clone(), keeper, joins, servers, primary_named_at: None };
+    let mut follower = Follower::new(fetcher.clone(), rejections.subscribe());
     let reports = report::report(fetcher, follower.completed.subscribe());
-    tokio::join!(follow_changes(follower, hints), reports);
-}
-
-async fn follow_changes(mut follower: Follower, mut hints: mpsc::Receiver<Hint>) {
-    let context = follower.fetcher.context.clone();
-    let (mut members, mut events) = (context.pool.members(), context.pool.events());
-    let topics = vec![Table::AgentsAuthority.topic(), Table::AclTokens.topic()];
-    let mut watcher = context.cluster.raft().map(|raft| Watcher::new(raft, topics));
-    loop {
-        follower.fetch_if_needed().await;
-        follower.apply().await;
-        sleep(PAUSE).await;
-        let written = async {
-            match &mut watcher {
-                Some(watcher) => drop(watcher.changed().await),
-                None => pending().await,
-            }
-        };
-        tokio::select! {
-            () = sleep(INTERVAL) => {}
-            () = written => {}
-            Ok(()) = members.changed() => {}
-            Some(hint) = hints.recv() => follower.follow_hint(hint).await,
-            event = next_event(&mut events) => follower.follow_event(&event).await,
+    let pass_rejections = async {
+        loop {
+            context.tls.rejected.notified().await;
+            rejections.send_replace(());
+            // Each connection can be rejected, for example with an expired certificate.
+            sleep(SLOW).await;
         }
-    }
-}
-
-/// Returns the next event with the address of a server. Never returns after the end of gossip.
-async fn next_event(events: &mut broadcast::Receiver<UserEvent>) -> UserEvent {
-    loop {
-        match events.recv().await {
-            Ok(event) if *event.name == *SERVER_EVENT => return event,
-            Ok(_) | Err(RecvError::Lagged(_)) => {}
-            Err(RecvError::Closed) => pending().await,
-        }
-    }
+    };
+    tokio::join!(driver.run(async move || follower.run_round().await), reports, pass_rejections);
 }
 
 impl Follower {
-    fn new(fetcher: Fetcher) -> Follower {
+    fn new(fetcher: Fetcher, rejections: watch::Receiver<()>) -> Follower {
         let (context, stored) = (&fetcher.context, fetcher.keeper.stored());
         let managed = stored.secrets.as_ref().filter(|secrets| secrets.are_managed);
         let pools = [(Kind::Lan, Some(&context.pool)), (Kind::Wan, context.wan_pool.as_ref())];
@@ -156,10 +146,7 @@ impl Follower {
         });
         Follower {
             pools: pools.collect(),
-            has_credential: stored
-                .secrets
-                .as_ref()
-                .is_some_and(|it| fetcher.keeper.is_credential_current(it)),
+            has_credential: stored.fetched().is_some_and(|own| fetcher.keeper.is_credential_current(own)),
             completed: watch::Sender::new(None),
             saved: stored.clone(),
             saving: None,
@@ -170,8 +157,25 @@ impl Follower {
             logged: String::new(),
             fetches: context.cluster.supervisor().job(Code::SecretsNotFetched),
             saves: context.cluster.supervisor().job(Code::SecretsNotSaved),
+            removal_saves: context.cluster.supervisor().job(Code::RemovedServersNotSaved),
+            digests: removals::Digests::default(),
+            rejections,
+            events: context.pool.events(),
             fetcher,
         }
+    }
+
+    async fn run_round(&mut self) {
+        self.fetch_removed_servers().await;
+        if !self.fetcher.keeper.hints.borrow().is_empty() {
+            for hint in self.fetcher.keeper.hints.send_replace(Vec::new()) {
+                self.follow_hint(hint).await;
+            }
+        }
+        self.follow_event().await;
+        self.fetch_if_needed().await;
+        self.remember_addresses().await;
+        self.apply().await;
     }
 
     async fn fetch_if_needed(&mut self) {
@@ -185,19 +189,23 @@ impl Follower {
         }
         let is_behind = announced > own.map(|own| own.number)
             || own.is_some_and(|own| own.are_managed && !self.has_credential);
-        let is_lost = self.asked_at.is_none() || self.is_lost();
-        let has_unreadable = self.has_unreadable_packets();
-        if !is_behind && !is_lost && !has_unreadable && (announced.is_none() || self.unreported().is_none()) {
+        let is_rejected = self.rejections.borrow_and_update().has_changed();
+        let inquiry = self.inquiry(is_rejected);
+        let is_lost = self.asked_at.is_none() || self.is_lost() || inquiry.is_some();
+        let is_alarmed = self.has_unreadable_packets() || is_rejected && inquiry.is_some();
+        let is_urgent = is_behind || is_lost;
+        if !is_urgent && !is_alarmed && (announced.is_none() || self.unreported().is_none()) {
             self.attempts = 0;
             return self.fetches.succeeded();
         }
-        let retries = if is_behind || is_lost { RETRIES } else { REPORT_RETRIES };
+        let retries = if is_urgent { URGENT_RETRIES } else { PATIENT_RETRIES };
         let pause = self.attempts.checked_sub(1).map_or(Duration::ZERO, |attempts| retries.pause(attempts));
-        if has_unreadable || now() >= self.announced.1 && self.asked_at.is_none_or(|at| now() >= at + pause) {
-            let error = self.fetch(is_lost || has_unreadable, &[], !is_behind && !is_lost).await;
-            match error {
-                Some(FetchError::Refused(text)) => self.fetches.failed(text),
-                Some(FetchError::Unavailable(text)) if is_behind => self.fetches.failed(text),
+        if is_alarmed || now() >= self.announced.1 && self.asked_at.is_none_or(|at| now() >= at + pause) {
+            let request = SecretsRequest { inquiry, ..self.request(!is_urgent) };
+            match self.fetch(&request, is_lost || is_alarmed, &[]).await {
+                Err(error) if is_behind || matches!(error, NoSecrets::Refused(_)) => {
+                    self.fetches.failed(error)
+                }
                 _ => self.fetches.succeeded(),
             }
         }
@@ -208,12 +216,8 @@ impl Follower {
         let context = &self.fetcher.context;
         let raft = context.cluster.raft().filter(|_| context.is_in_primary());
         let stored = raft.and_then(|raft| Some(raft.catalog().agents_authority()?.shared.number));
-        self.pools
-            .iter()
-            .flat_map(FollowedPool::announced)
-            .map(|progress| progress.number)
-            .chain(stored)
-            .max()
+        let announced = self.pools.iter().flat_map(FollowedPool::announced);
+        announced.map(|progress| progress.number).chain(stored).max()
     }
 
     /// Returns whether this agent reaches no server, leader or primary datacenter. It may have missed a change of keys.
@@ -263,28 +267,31 @@ impl Follower {
         if kind == Kind::Wan {
             self.fetcher.primary_named_at = Some(now().into());
         }
-        let result = self.fetcher.fetch(&self.request(false), true, &further, &[]).await;
-        let Some(answer) =
-            result.ok().filter(|answer| answer.from.is_some_and(|from| further.contains(&from)))
+        let answers = self.fetcher.fetch(&self.request(false), true, &further, &[]).await;
+        let chosen = choose(&self.fetcher.keeper.stored(), &answers).ok();
+        let Some((response, from)) =
+            chosen.filter(|(_, from)| from.is_some_and(|from| further.contains(&from)))
         else {
             self.fetcher.primary_named_at = named_before;
             return;
         };
-        if let Some((server, Kind::Lan)) = answer.from {
+        if let Some((server, Kind::Lan)) = from {
             let address = server.ip().to_string().into_bytes();
             let _pool_has_ended = self.fetcher.context.pool.fire(SERVER_EVENT.into(), address).await;
             sleep(GOSSIP_WAIT).await;
         }
-        self.adopt(answer, true).await;
+        self.adopt(response, from, true).await;
         let _caller_is_gone = reply.send(true);
     }
 
-    /// Any member can send such an event, so known servers still come first.
-    async fn follow_event(&mut self, event: &UserEvent) {
-        let address = str::from_utf8(&event.payload).ok().and_then(|text| text.parse().ok());
-        if self.is_lost() {
+    /// Asks the server that the next event names, if this agent is lost. Any member can send one, so known servers still come first.
+    async fn follow_event(&mut self) {
+        let is_lost = self.is_lost();
+        let mut events = (0..self.events.len()).filter_map(|_| self.events.try_recv().ok());
+        if let Some(event) = events.find(|event| is_lost && *event.name == *SERVER_EVENT) {
+            let address = str::from_utf8(&event.payload).ok().and_then(|text| text.parse().ok());
             let further = self.candidates(address.as_slice(), Kind::Lan);
-            self.fetch(true, &further, false).await;
+            let _is_logged = self.fetch(&self.request(false), true, &further).await;
         }
     }
 
@@ -294,43 +301,49 @@ impl Follower {
             agent: if reports { self.unreported() } else { None },
             number: own.max(self.announced_number().unwrap_or(0)),
             needs_credential: !self.has_credential,
+            needs_removed_servers: !self.servers_with_new_digests().is_empty(),
             ..self.fetcher.request()
         }
     }
 
-    async fn fetch(&mut self, is_lost: bool, further: &[Candidate], reports: bool) -> Option<FetchError> {
+    async fn fetch(
+        &mut self,
+        request: &SecretsRequest,
+        is_lost: bool,
+        further: &[Candidate],
+    ) -> Result<(), NoSecrets> {
         // The servers that this host remembers get the first attempt.
         let heard =
             if self.attempts > 0 && self.is_lost() { self.fetcher.heard_servers().await } else { Vec::new() };
-        let error = match self.fetcher.fetch(&self.request(reports), is_lost, further, &heard).await {
-            Ok(answer) => {
-                self.adopt(answer, is_lost).await;
-                None
+        let answers = self.fetcher.fetch(request, is_lost, further, &heard).await;
+        self.adopt_removed_servers(&self.fetcher.keeper.stored(), &answers).await;
+        self.adopt_standing(&answers).await;
+        let chosen = choose(&self.fetcher.keeper.stored(), &answers);
+        match &chosen {
+            Ok((response, from)) => {
+                self.logged.clear();
+                self.adopt(response.clone(), *from, is_lost).await;
             }
-            Err(error) => Some(error),
-        };
-        match &error {
-            Some(FetchError::Refused(error)) if *error != self.logged => {
+            Err(NoSecrets::Refused(error)) if *error != self.logged => {
                 tracing::warn!(error, "cannot fetch the secrets of this host");
                 self.logged.clone_from(error);
             }
-            Some(FetchError::Unavailable(error)) if self.attempts == ADVICE_ATTEMPTS && self.is_lost() => {
+            Err(NoSecrets::Unavailable(error)) if self.attempts == ADVICE_ATTEMPTS && self.is_lost() => {
                 let flag = if self.fetcher.is_secondary_server() { " -wan" } else { "" };
                 tracing::warn!(
                     error,
                     "no server sends the secrets of this host; if the servers have moved, run `lictor join{flag} ADDRESS` on this host"
                 );
             }
-            Some(error) => tracing::debug!(?error, "cannot fetch the secrets of this host"),
-            None => self.logged.clear(),
+            Err(error) => tracing::debug!(?error, "cannot fetch the secrets of this host"),
         }
         (self.asked_at, self.attempts) = (Some(now()), self.attempts.saturating_add(1));
         self.fetcher.keeper.may_join.cancel();
-        error
+        chosen.map(drop)
     }
 
     /// Uses the secrets in an answer. An agent that was lost then joins the server that has sent them.
-    async fn adopt(&mut self, Answer { response, from, .. }: Answer, is_lost: bool) {
+    async fn adopt(&mut self, response: SecretsResponse, from: Option<Candidate>, is_lost: bool) {
         let (context, keeper) = (self.fetcher.context.clone(), self.fetcher.keeper.clone());
         let (former, mut secrets) = (keeper.stored(), response.secrets);
         if let Some(former) = former.secrets.as_ref().filter(|_| secrets.credential.is_empty()) {
@@ -386,12 +399,9 @@ impl Follower {
 impl FollowedPool {
     /// Returns how far the living servers are.
     fn announced(&self) -> Vec<Progress> {
-        self.servers
-            .get()
-            .values()
-            .filter(|it| it.status == Status::Alive)
-            .filter_map(|it| Progress::of(it))
-            .collect()
+        let servers = self.servers.get();
+        let living = servers.values().filter(|server| server.status == Status::Alive);
+        living.filter_map(|server| Progress::of(server)).collect()
     }
 }
 

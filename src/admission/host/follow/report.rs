@@ -5,15 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
     decide::progress::{Progress, Stage, TAG},
     host::fetch::Fetcher,
 };
-use lictor_cluster::ServerView;
-use lictor_gossip::Status;
 use lictor_io::pace::STEADY;
 
 /// Reports each number in `completed`, which is `None` outside a rotation. Returns once its sender is gone.
@@ -41,16 +38,14 @@ pub(super) async fn report(fetcher: Fetcher, mut completed: watch::Receiver<Opti
 
 /// Reports to each living server, because any of them may lead next. Returns only if one does not confirm the report.
 async fn report_to_servers(fetcher: &Fetcher, number: u64) {
-    let view = ServerView::new(fetcher.context.pool.members());
     let mut confirmed = BTreeSet::new();
     loop {
-        let servers = view.get();
-        let living = servers.values().filter(|server| server.status == Status::Alive);
         // A server forgets the reports when it restarts.
         let current =
-            BTreeSet::from_iter(living.filter_map(|server| Some((server.rpc_address()?, server.generation))));
-        let reports = current.difference(&confirmed).map(|(server, _)| fetcher.report(*server, number));
-        if join_all(reports).await.contains(&false) {
+            fetcher.living_servers().filter_map(|server| Some((server.rpc_address()?, server.generation)));
+        let current = BTreeSet::from_iter(current);
+        let servers = Vec::from_iter(current.difference(&confirmed).map(|(server, _)| *server));
+        if !fetcher.report(&servers, number).await {
             return;
         }
         confirmed = current;

@@ -68,7 +68,7 @@ const DELAY_MIN: Duration = Duration::from_secs(1);
 const RECONNECT_WAIT: Duration = Duration::from_secs(2);
 /// Longest time that a request waits at a server after a change of the replica, because that server may receive the
 /// change later.
-const SERVER_WAIT: Duration = Duration::from_secs(1);
+const CHANGE_WAIT: Duration = Duration::from_secs(1);
 /// A stale read is answered from the replica if no server has sent changes or a response for this time.
 const SERVER_LOST_WAIT: Duration = Duration::from_millis(500);
 
@@ -206,7 +206,7 @@ impl Relay {
                 let Ok(new_index) = waited.map(|reply| reply.index()) else { break };
                 // If the index has not increased, the wait has timed out, the catalog was replaced, or this agent stops.
                 let is_changed = new_index > Some(index);
-                let time = if is_changed { left.min(SERVER_WAIT) } else { Duration::ZERO };
+                let time = if is_changed { left.min(CHANGE_WAIT) } else { Duration::ZERO };
                 match self.run(Wait::shortened(time), None).await {
                     Ok(reply) if is_changed && reply.index() == Some(index) => {}
                     outcome => return outcome,
@@ -286,7 +286,7 @@ impl Relay {
         let rpc = match place {
             Place::Leader { address, .. } => self.api.cluster.rpc().at(address),
             // A long wait stays with this agent's own server, which notices a frozen leader much sooner.
-            Place::AnyServer if wait.time > SERVER_WAIT => self.api.cluster.rpc().clone(),
+            Place::AnyServer if wait.time > CHANGE_WAIT => self.api.cluster.rpc().clone(),
             // This includes blocking queries that one change has woken, so that they share a call.
             Place::AnyServer if self.is_read() && !self.route.is_shuffled => {
                 return self.send_shared(wait);

@@ -1,0 +1,137 @@
+//! The parts of the loop that learn of removals: which servers were removed, and whether this host was removed or is a copy.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::Instant,
+};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+
+use super::Follower;
+use crate::{
+    context::Context,
+    decide::remove::{REMOVED_TAG, digest},
+    host::{
+        belief::{Answer, Claim, believe},
+        standing::{Objection, RefusedCopy},
+        stored::Stored,
+    },
+};
+use lictor_catalog::Text;
+use lictor_cluster::{Identity, now};
+use lictor_gossip::{EndReason, Kind};
+use lictor_io::pace::PATIENT_RETRIES;
+use lictor_rpc::{Inquiry, SecretsRequest, Standing};
+
+/// The digests with which servers announce their lists of removed servers.
+#[derive(Default)]
+pub struct Digests {
+    /// Those whose lists this agent has received.
+    known: BTreeSet<Text>,
+    /// The others at the last attempt, each with the servers that had it.
+    asked: BTreeMap<Text, Vec<SocketAddr>>,
+    asked_at: Option<Instant>,
+    retries: u32,
+}
+
+/// Maximum number of lists that are requested at once. If there are more, each attempt chooses others.
+const LISTS_MAX: usize = 8;
+
+impl Follower {
+    /// Returns the living servers whose lists this client agent lacks, by their digests.
+    pub(super) fn servers_with_new_digests(&self) -> BTreeMap<Text, Vec<SocketAddr>> {
+        let own = digest(&self.fetcher.keeper.stored().removed_servers);
+        let is_new = |digest: &&Text| **digest != own && !self.digests.known.contains(*digest);
+        let mut by_digest = BTreeMap::<_, Vec<_>>::new();
+        for server in
+            self.fetcher.living_servers().filter(|_| !self.fetcher.context.cluster.identity().server)
+        {
+            if let Some(digest) = server.tag(REMOVED_TAG).filter(is_new) {
+                by_digest.entry(digest.clone()).or_default().extend(server.rpc_address());
+            }
+        }
+        by_digest
+    }
+
+    /// Asks one server for each new list. Unlike a request for new secrets, this is not spread over time.
+    pub(super) async fn fetch_removed_servers(&mut self) {
+        let announced = self.servers_with_new_digests();
+        let Digests { asked, asked_at, retries, .. } = &mut self.digests;
+        // A false digest makes the pause grow, but must not delay a real removal.
+        *retries = if announced == *asked { *retries } else { 0 };
+        if announced.is_empty() || asked_at.is_some_and(|at| now() < at + PATIENT_RETRIES.pause(*retries)) {
+            return;
+        }
+        let servers = announced.values().cloned().filter_map(fastrand::choice);
+        let servers = fastrand::choose_multiple(servers, LISTS_MAX);
+        *asked = announced;
+        *retries = retries.saturating_add(1);
+
+        let fetcher = self.fetcher.clone();
+        let former = fetcher.keeper.stored();
+        let request = SecretsRequest { needs_removed_servers: true, ..fetcher.request() };
+        let ask = |server| fetcher.ask((server, Kind::Lan), &request, false);
+        let mut answers = FuturesUnordered::from_iter(servers.into_iter().map(ask));
+        while let Some(answer) = answers.next().await {
+            self.adopt_removed_servers(&former, &[answer]).await;
+            self.save().await;
+        }
+        self.digests.asked_at = Some(now());
+    }
+
+    /// Refuses the servers in the believed lists. `former` is the state from before the request, so that the first list cannot
+    /// silence the others.
+    pub(super) async fn adopt_removed_servers(&mut self, former: &Stored, answers: &[Answer]) {
+        for answer in answers {
+            if let Some(list) = &answer.status.removed_servers
+                && believe(former, answer, Claim::RemovedServers).is_ok()
+            {
+                self.digests.known.insert(digest(list));
+                self.store(|stored| stored.removed_servers.extend(list)).await;
+            }
+        }
+    }
+
+    /// Returns whether the other agents accept this one. A removed server hears from no leader.
+    pub(super) fn is_accepted(&self) -> bool {
+        let Context { cluster, pool, .. } = &*self.fetcher.context;
+        *pool.admitted().borrow() && (!cluster.identity().server || cluster.leader().is_some())
+    }
+
+    /// Returns the question for the standing of this agent, if that is in doubt. No agent is accepted at its first request.
+    pub(super) fn inquiry(&self, is_rejected: bool) -> Option<Inquiry> {
+        let cluster = &self.fetcher.context.cluster;
+        let Identity { node_id, advertise: address, .. } = *cluster.identity();
+        let is_in_doubt = is_rejected || !self.is_accepted() && self.asked_at.is_some();
+        (is_in_doubt && !self.fetcher.keeper.objection.initialized()).then(|| Inquiry {
+            token: cluster.tokens().own(),
+            node_id,
+            address,
+        })
+    }
+
+    /// Publishes an objection. That of one server is enough, because the others may not know its reason yet.
+    pub(super) async fn adopt_standing(&self, answers: &[Answer]) {
+        let keeper = &self.fetcher.keeper;
+        let believed =
+            answers.iter().filter(|answer| believe(&keeper.stored(), answer, Claim::Standing).is_ok());
+        let standing = believed
+            .filter_map(|answer| answer.status.standing)
+            .min_by_key(|standing| *standing == Standing::Good);
+        let has_conflict =
+            matches!(*self.fetcher.context.pool.ended().borrow(), Some(EndReason::Conflict(_)));
+        let objection = match standing {
+            Some(Standing::Removed) => {
+                keeper.removed.cancel();
+                Objection::Removed
+            }
+            Some(Standing::Copy { original }) => {
+                Objection::Copy(RefusedCopy { original, servers: self.fetcher.own_servers().await })
+            }
+            Some(Standing::Good) if has_conflict => Objection::LostGossip,
+            Some(Standing::Good) | None => return,
+        };
+        let _first_one_counts = keeper.objection.set(objection);
+    }
+}
