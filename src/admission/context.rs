@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc};
 use crate::host::Keeper;
 use lictor_catalog::{Rotation, Secret, Text};
 use lictor_cluster::{Cluster, DatacenterError};
-use lictor_gossip::{Operation, Pool, PoolEnded};
+use lictor_gossip::{Members, Operation, Pool, PoolEnded};
 use lictor_io::{driver::Driver, net::tls::Tls};
 use lictor_rpc as rpc;
 
@@ -67,6 +67,17 @@ impl Context {
             },
             None => Ok(self.cluster.rpc().clone()),
         }
+    }
+
+    /// Returns how this agent connects to the servers of a datacenter.
+    pub(crate) fn connector_for(&self, datacenter: &Text) -> rpc::Connector {
+        let own = self.cluster.rpc().connector();
+        rpc::Connector { tls: own.tls.as_ref().map(|tls| tls.of_datacenter(datacenter)), ..*own }
+    }
+
+    /// Returns the servers of all datacenters. A client agent knows none.
+    pub(crate) fn wan_members(&self) -> Members {
+        self.wan_pool.as_ref().map(|pool| pool.members().borrow().clone()).unwrap_or_default()
     }
 
     /// Returns the key with which this agent encrypts gossip. It is empty if there is none.

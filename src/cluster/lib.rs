@@ -85,5 +85,5 @@ pub use write_error::{WriteError, affects_all_calls};
 
 pub use grpc_endpoints::GrpcEndpoint;
 pub use proxy_streams::OpenStream;
-pub use server::quorum::{EndsQuorum, Voters};
+pub use server::quorum::{EndsQuorum, Exit, Voter, may_go};
 pub use sign_error::SignError;

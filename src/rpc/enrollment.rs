@@ -22,6 +22,7 @@ use uuid::Uuid;
 
 use super::{
     agent_tls::AgentTls,
+    ask::Wait,
     connect::{ACCEPTED, ConnectError, Connector, Stream, challenge, connect_to_named, peer_certificate},
     frame::{self, Frame, Opening},
     host::{HostAction, HostRequest, HostResponse},
@@ -104,6 +105,12 @@ impl HostRequest {
         let request = msgpack::encode(&Request { host: Some(self.clone()), ..Request::default() })?;
         msgpack::decode(&exchange_on(stream, request, server).await?)
     }
+}
+
+/// Returns whether a server that admits hosts responds right now. This needs no certificate.
+pub async fn responds(connector: &Connector, server: SocketAddr) -> bool {
+    let request = HostRequest::from(HostAction::Authorities);
+    Wait::DIRECT.limit(server, request.send(connector, server)).await.is_ok()
 }
 
 /// A connection on which a host can request its secrets once.

@@ -61,7 +61,7 @@ pub use call_error::CallError;
 pub use codec::Encoded;
 pub use connect::{ConnectError, Connector};
 pub use counters::Counters;
-pub use enrollment::{EnrollRequest, SecretsConnection, request_rights, serve_secrets};
+pub use enrollment::{EnrollRequest, SecretsConnection, request_rights, responds, serve_secrets};
 pub use error_kind::ErrorKind;
 pub use host::{HostAction, HostOrigin, HostRequest, HostResponse, HttpsRequest, Joined, KeyringChange};
 pub use host_secrets::{

@@ -336,6 +336,9 @@ pub struct Description {
     pub failure_tolerance: usize,
     /// Its own problems and those of its client agents. The leader adds those of the other servers.
     pub problems: Vec<Problem>,
+    /// `None` before 0.4.0, which sends it only on a separate request.
+    #[doc(hidden)]
+    pub report: Option<Report>,
 }
 
 /// The proxies that have an xDS stream to a server. A request contains only the version that the leader has.

@@ -19,7 +19,7 @@ use crate::{
     mesh_proxy::traffic::{exchange, start_service},
     support::{
         DEADLINE, Finished, Folder, LICTOR, Process, exchange_tcp, first_released_program, fresh_address,
-        has, piped, poll, query, repository, run, wait_for,
+        has, piped, poll, query, released_program, repository, run, wait_for,
     },
 };
 
@@ -129,6 +129,30 @@ impl Expected {
             };
             if self.returned.iter().all(has) { Ok(()) } else { Err(format!("{agent} returns {response}")) }
         })
+    }
+}
+
+/// Either the servers or the client agent with its command have the released version.
+#[test]
+fn removals_work_between_this_version_and_the_released_one() {
+    let Some(released) = released_program() else { return };
+    for (servers, client) in [(&*released, Path::new(LICTOR)), (Path::new(LICTOR), &*released)] {
+        let oak = Site::join("oak", servers, &[]);
+        let elm = Site::join("elm", servers, &[&oak.invite(&["-server"])]);
+        let ash = Site::join("ash", client, &[&oak.invite(&[])]);
+        let printed =
+            run(&mut ash.command(&["remove", "-token", &oak.read("keys/admin.token"), "elm"])).success();
+        assert!(printed.contains("Removed elm") && printed.contains("knows all secrets"), "{printed}");
+        drop(elm);
+        let agent = ash.agent.as_ref().unwrap();
+        wait_for(
+            "the list",
+            || ash.folder.join("data/removed-servers.json").exists().then_some(()),
+            || agent.log(),
+        );
+
+        let _removal = Process::start(&mut oak.command(&["remove", "ash"]));
+        agent.wait_for_log("this host was removed");
     }
 }
 

@@ -67,8 +67,9 @@ pub fn send_all(api: Api, scope: &str) -> Result<(), String> {
 }
 
 /// A new route that writes must join the random test, or this list.
-const NOT_SENT: [(&str, &[&str]); 8] = [
+const NOT_SENT: [(&str, &[&str]); 9] = [
     ("`scenarios::invitations` has them under faults", &["/v1/acl/invitation", "/v1/acl/host"]),
+    ("`scenarios::removals` has it under faults", &["/v1/acl/removal"]),
     ("the random faults of the simulator have them", &["/v1/acl/rotation", "/v1/operator/external-checks"]),
     ("they work only once", &["/v1/acl/bootstrap"]),
     ("they only read", &["/v1/discovery-chain", "/v1/connect/ca", "/v1/acl/templated-policy"]),

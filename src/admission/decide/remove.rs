@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use serde::Deserialize;
 use uuid::Uuid;
 
 use super::rights::{NeedsManagement, check_management};
@@ -20,11 +21,15 @@ pub struct Removal {
 }
 
 /// A server in the Raft configuration of the host's datacenter.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Deserialize)]
 pub struct Peer {
+    #[serde(rename = "ID")]
     pub id: String,
+    #[serde(rename = "Node")]
     pub node: String,
+    #[serde(rename = "Voter")]
     pub is_voter: bool,
+    #[serde(rename = "Leader")]
     pub is_leader: bool,
 }
 
@@ -64,40 +69,6 @@ pub enum RemoveError {
     OnlyVoter { node: String, datacenter: String },
     #[error("{datacenter} has no node {node}; `lictor members` lists them")]
     UnknownNode { node: String, datacenter: String },
-}
-
-/// A voting server, as seen by a server that wants to leave.
-#[derive(Clone, Copy, Debug)]
-pub struct Voter {
-    pub is_own: bool,
-    pub is_alive: bool,
-}
-
-/// Why a server does not leave by itself.
-#[derive(Debug, PartialEq, thiserror::Error)]
-pub enum LeaveError {
-    #[error(
-        "the agent does not respond, so this server cannot leave; start it, or run `lictor remove` on another host"
-    )]
-    NoAgent,
-    #[error("this server reaches no leader, so it cannot leave")]
-    NoLeader,
-    #[error("this is the only voting server, so its datacenter would end with it; add another one first")]
-    OnlyVoter,
-    #[error("too few other voting servers respond ({alive} of {others}), so there would be no quorum")]
-    NoQuorum { alive: usize, others: usize },
-}
-
-/// Checks that a server can leave, and that the others have a quorum afterwards.
-pub fn check_leave(voters: &[Voter], has_leader: bool) -> Result<(), LeaveError> {
-    let others = voters.iter().filter(|voter| !voter.is_own).count();
-    let alive = voters.iter().filter(|voter| !voter.is_own && voter.is_alive).count();
-    match others {
-        _ if !has_leader => Err(LeaveError::NoLeader),
-        0 => Err(LeaveError::OnlyVoter),
-        _ if 2 * alive <= others => Err(LeaveError::NoQuorum { alive, others }),
-        _ => Ok(()),
-    }
 }
 
 impl Removal {
@@ -227,6 +198,16 @@ pub fn removed_datacenters(catalog: &Catalog) -> BTreeSet<Text> {
 pub fn removed_server_names(catalog: &Catalog) -> BTreeSet<(Text, Text)> {
     let hosts = all_removed_servers(catalog).map(|(_, host)| (host.datacenter.clone(), host.node.clone()));
     hosts.filter(|(datacenter, node)| catalog.host_tokens(datacenter, node).next().is_none()).collect()
+}
+
+/// Returns the newest of the removed hosts with this name.
+pub fn last_removed<'a>(catalog: &'a Catalog, datacenter: &str, node: &str) -> Option<&'a HostIdentity> {
+    let is_named = |host: &HostIdentity| {
+        host.datacenter.eq_ignore_ascii_case(datacenter) && host.node.eq_ignore_ascii_case(node)
+    };
+    let removed = catalog.removed_hosts().iter().filter_map(|id| catalog.token(*id));
+    let named = removed.filter(|token| token.host.as_deref().is_some_and(is_named));
+    named.max_by_key(|token| token.created)?.host.as_deref()
 }
 
 fn all_removed_servers(catalog: &Catalog) -> impl Iterator<Item = (Uuid, &HostIdentity)> {

@@ -30,8 +30,8 @@ use lictor_cluster::{Server, ServerView, join::JoinAddress};
 use lictor_gossip::{Kind, Member, Status};
 use lictor_io::{mutex::lock, net::Stream};
 use lictor_rpc::{
-    ConnectError, Connector, HostAction, HostResponse, HostStatus, NoSecrets, SecretsConnection,
-    SecretsRequest, SecretsResponse, Standing, Wait, ask_all,
+    ConnectError, HostAction, HostResponse, HostStatus, NoSecrets, SecretsConnection, SecretsRequest,
+    SecretsResponse, Standing, Wait, ask_all,
 };
 
 /// The addresses in `retry_join` and `retry_join_wan`.
@@ -287,12 +287,9 @@ impl Fetcher {
         request: SecretsRequest,
         evidence: &mut Evidence,
     ) -> Result<HostResponse, String> {
-        let cluster = &self.context.cluster;
-        let mut connector: Connector = cluster.rpc().connector().clone();
-        if kind == Kind::Wan {
-            let primary = cluster.token_resolver().primary_datacenter();
-            connector.tls = connector.tls.map(|tls| tls.of_datacenter(primary));
-        }
+        let primary = self.context.cluster.token_resolver().primary_datacenter();
+        let datacenter = if kind == Kind::Wan { primary } else { self.context.datacenter() };
+        let connector = self.context.connector_for(datacenter);
         let known = self.keeper.stored().server_keys().clone();
         let stream = self.connect((server, kind)).await.map_err(|error| format!("{server}: {error}"))?;
         let connection = match SecretsConnection::over(stream, &connector, server, known).await {

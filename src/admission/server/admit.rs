@@ -10,6 +10,7 @@ use std::{
 
 use tokio::time::timeout;
 
+use super::removal::{self, Initiator, RemovalError};
 use crate::{
     authority::{sign_host, sign_https},
     context::{Context, PrimaryUnreachable},
@@ -24,7 +25,7 @@ use crate::{
     },
 };
 use lictor_catalog::{
-    Command, HostWrite, Invitation, Refusal, Secret, Subscribe, Table, Target, Text, WITH_HOST_CHANGES,
+    Command, HostWrite, Invitation, Refusal, Secret, Subscribe, Table, Text, WITH_HOST_CHANGES,
     acl::DefaultPolicy, wait_until,
 };
 use lictor_cluster::{Consistency, Place, Sender, Server, WriteError, now, unix_nanos};
@@ -51,6 +52,8 @@ pub enum AnswerError {
     Authorities(String),
     #[error(transparent)]
     Write(#[from] WriteError),
+    #[error(transparent)]
+    Removal(#[from] RemovalError),
     /// The catalog has rejected a write.
     #[error(transparent)]
     Rejected(#[from] Refusal),
@@ -88,14 +91,19 @@ impl Admissions {
         if is_join && let Err(error) = lock(&self.attempts).check(address, now()) {
             return Ok(HostResponse::Deferred(error.to_string()));
         }
+        let executes = self.position().0.executes(&action, &self.server.raft().catalog());
         let withdrawn_node = match &action {
-            HostAction::Withdraw { token } | HostAction::Leave { token } => {
+            HostAction::Withdraw { token } | HostAction::Leave { token } if !executes => {
                 join::withdrawn_node(&self.server.raft().catalog(), self.context.datacenter(), token)
             }
             _ => None,
         };
 
-        let mut response = self.execute_or_relay(action, origin, id).await?;
+        let mut response = if executes {
+            self.execute(action, origin).await?
+        } else {
+            self.relay(action, origin, id).await?
+        };
 
         // The leader cannot do the parts that concern this server or its datacenter.
         match (&mut response, withdrawn_node) {
@@ -107,7 +115,9 @@ impl Admissions {
                 let _is_repeated_by_the_agent = self.wait_for_token(&new_token.unwrap_or_default()).await;
                 self.complete(joined).await?;
             }
-            (HostResponse::Withdrawn, Some(node)) => self.remove_node(node).await,
+            (HostResponse::Withdrawn, Some(node)) => {
+                removal::free_name(&self.context, &self.server, node).await
+            }
             _ => {}
         }
         Ok(response)
@@ -140,18 +150,6 @@ impl Admissions {
         let members = self.context.cluster.members().borrow().clone();
         let catalog = self.server.raft().catalog();
         decision(Situation { datacenter: self.context.datacenter(), catalog: &catalog, members: &members })
-    }
-
-    async fn execute_or_relay(
-        &self,
-        action: HostAction,
-        origin: HostOrigin,
-        id: Option<RequestId>,
-    ) -> Result<HostResponse, AnswerError> {
-        match self.position().0.executes(&action, &self.server.raft().catalog()) {
-            true => self.execute(action, origin).await,
-            false => self.relay(action, origin, id).await,
-        }
     }
 
     /// Returns the position of this server, and on a follower the leader's address. A request is not held while there is no
@@ -191,6 +189,7 @@ impl Admissions {
     }
 
     async fn execute(&self, action: HostAction, origin: HostOrigin) -> Result<HostResponse, AnswerError> {
+        let catalog = self.server.raft().catalog();
         match action {
             HostAction::Authorities => self.authorities().await.map(HostResponse::Authorities),
             HostAction::Sign { token, request, node, is_server } => {
@@ -200,7 +199,7 @@ impl Admissions {
                 "these servers sign no certificates for HTTPS, because they were secured by hand".into(),
             )),
             HostAction::SignHttps(request) => {
-                let (catalog, domain) = (self.server.raft().catalog(), self.context.settings.domain());
+                let domain = self.context.settings.domain();
                 Ok(match sign_https(&catalog, (&request, &origin), &domain, clock::utc().timestamp()) {
                     Ok(certificate) => HostResponse::Signed(certificate),
                     // This server may lag.
@@ -222,11 +221,14 @@ impl Admissions {
                 .await
             }
             HostAction::Withdraw { token } | HostAction::Leave { token }
-                if join::is_exposed(&self.server.raft().catalog(), &token) =>
+                if join::is_exposed(&catalog, &token) =>
             {
                 Ok(HostResponse::Deferred("a rotation is replacing the token of this host; try again".into()))
             }
-            HostAction::Withdraw { token } => self.withdraw(&token).await,
+            HostAction::Withdraw { token } => match join::withdraw(&catalog, &token, now_or_latest()) {
+                Ok(write) => self.remove(write).await,
+                Err(error) => Ok(HostResponse::Refused(error.to_string())),
+            },
             HostAction::Standing { token, node_id, address, is_copy } => {
                 let standing =
                     self.standing(&Inquiry { token, node_id, address }, is_copy, origin.address).await;
@@ -238,18 +240,12 @@ impl Admissions {
             HostAction::Secrets(request) => self.answer_secrets(&request, origin, false, None).await,
             HostAction::Keyring(change) => self.change_keys(&change).await,
             HostAction::DescribeInvitation { token, id } => {
-                Ok(join::describe_invitation(&self.server.raft().catalog(), &token, id))
+                Ok(join::describe_invitation(&catalog, &token, id))
             }
             HostAction::RemovedServers => {
-                let catalog = self.server.raft().catalog();
                 Ok(HostResponse::RemovedServers(removed_servers(&catalog, self.context.datacenter())))
             }
-            HostAction::Leave { token } => {
-                if let Some(write) = join::leave(&self.server.raft().catalog(), &token, now_or_latest()) {
-                    propose(&self.server, write).await?;
-                }
-                Ok(HostResponse::Withdrawn)
-            }
+            HostAction::Leave { token } => self.remove(join::leave(&catalog, &token, now_or_latest())).await,
         }
     }
 
@@ -308,12 +304,10 @@ impl Admissions {
         Ok(HostResponse::Joined(Joined { signs_https: agent.is_some(), ..joined }.into()))
     }
 
-    async fn withdraw(&self, token: &Secret) -> Result<HostResponse, AnswerError> {
-        let decision = join::withdraw(&self.server.raft().catalog(), token, now_or_latest());
-        match decision {
-            Ok(Some(write)) => propose(&self.server, write).await?,
-            Ok(None) => {}
-            Err(error) => return Ok(HostResponse::Refused(error.to_string())),
+    /// Removes a host at its own request. `write` is `None` if it is gone already.
+    async fn remove(&self, write: Option<HostWrite>) -> Result<HostResponse, AnswerError> {
+        if let Some(command) = write.map(|write| Command::Host(write.into())) {
+            removal::remove(&self.context, &self.server, command, Initiator::Host).await??;
         }
         Ok(HostResponse::Withdrawn)
     }
@@ -322,13 +316,6 @@ impl Admissions {
     async fn responds(&self, node: &Text) -> bool {
         node.eq_ignore_ascii_case(&self.context.cluster.identity().node_name)
             || self.context.pool.ping(node.clone()).await
-    }
-
-    /// Removes the member of a host, and on the leader also its node.
-    async fn remove_node(&self, node: Text) {
-        let _is_known = self.context.pool.force_leave(&node, true).await;
-        let _is_removed =
-            self.server.propose_as_leader(Command::Deregister { node, target: Target::Node }).await;
     }
 
     /// Waits a moment until this server has a token. Another datacenter must copy it before the new agent can use it.

@@ -105,8 +105,7 @@ fn step_to_store(context: &Context, keeper: &Keeper, catalog: &Catalog) -> Optio
     // instead, so they must be those that the primary one announces.
     let is_announced = || {
         let primary = context.cluster.token_resolver().primary_datacenter();
-        let members =
-            context.wan_pool.as_ref().map(|pool| pool.members().borrow().clone()).unwrap_or_default();
+        let members = context.wan_members();
         let servers = members
             .values()
             .filter(|member| member.status == Status::Alive && member.tag("dc") == Some(primary));

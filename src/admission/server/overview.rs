@@ -81,8 +81,7 @@ impl Overview {
             return overview;
         };
         let (shared, goal) = (&authority.shared, Goal::from(&authority.shared));
-        let servers =
-            context.wan_pool.as_ref().map(|pool| pool.members().borrow().clone()).unwrap_or_default();
+        let servers = context.wan_members();
         for (name, is_alive) in awaited_datacenters(catalog, context.datacenter(), &servers, goal) {
             if is_alive { &mut overview.awaited_datacenters } else { &mut overview.silent_datacenters }
                 .push(name);

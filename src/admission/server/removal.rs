@@ -1,108 +1,119 @@
-//! Checks on the leader that the removal of a host or of a token ends neither a quorum nor the replication.
-
-use std::time::Duration;
+//! The operation with which the leader of the primary datacenter removes a host. `lictor remove`, `lictor reset`, the deletion of
+//! a host's token and the end of an ephemeral host all use it. It can be repeated, because it skips a host that is removed.
 
 use futures_util::future::join_all;
-use tokio::{sync::OwnedMutexGuard, time::timeout};
 
-use crate::context::Context;
+use crate::{context::Context, decide::join::withdrawn_node};
 use lictor_catalog::{
-    AclRow, AclWrite, Catalog, Command, HostIdentity, HostWrite, Subscribe, Token, fold_key,
+    AclRow, AclWrite, Catalog, Command, HostIdentity, HostWrite, Reply, Subscribe, Target, Text, Token,
+    fold_key,
 };
-use lictor_cluster::{EndsQuorum, Voters};
-use lictor_gossip::{Member, Status};
-use lictor_io::net::Stream;
+use lictor_cluster::{EndsQuorum, Exit, Server, Voter, WriteError, may_go};
+use lictor_gossip::Status;
+use lictor_rpc::responds;
 
-/// Time after which a server of another datacenter counts as lost.
-const CONNECT_WAIT: Duration = Duration::from_secs(2);
+/// Who wants a removal.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Initiator {
+    /// The host itself, or the leader for an ephemeral host. Its agent has stopped.
+    Host,
+    Operator {
+        is_forced: bool,
+    },
+}
 
-/// Why a command needs `-force`.
+/// Why a host is not removed. `-force` overrides the first two reasons.
 #[derive(Debug, thiserror::Error)]
-pub enum Harm {
+pub enum RemovalError {
     #[error(transparent)]
     Quorum(#[from] EndsQuorum),
     #[error(
         "the running server {0} copies the tokens of this datacenter with this token; with -force, it gets a new one"
     )]
-    Replication(String),
+    Replication(Text),
+    #[error(transparent)]
+    Write(#[from] WriteError),
 }
 
-/// Returns whether a command may end a token of a host.
-pub fn is_removal(command: &Command) -> bool {
-    match command {
-        Command::Host(write) => matches!(**write, HostWrite::Remove { .. }),
-        command => matches!(command, Command::Acl(AclWrite::DeleteToken { .. })),
-    }
-}
-
-/// Prepares such a command. The result keeps other removals of servers waiting, until the caller has written this one.
-pub async fn prepare(
+/// Executes a command that revokes a token of a host. The caller has checked the rights.
+pub async fn remove(
     context: &Context,
-    command: &Command,
-    is_forced: bool,
-) -> Result<Option<OwnedMutexGuard<()>>, Harm> {
-    let Some(server) = context.cluster.server() else { return Ok(None) };
-    let Some((token, host)) = ended_token(&server.raft().catalog(), command) else { return Ok(None) };
-    if host.is_ephemeral {
-        // The removal of a permanent host changes the gossip key at once.
-        let host = Some(HostIdentity { is_ephemeral: false, ..host }.into());
-        let rows = vec![AclRow::Token(Token { host, ..token }.into())];
-        let _removal_fails_too =
-            server.propose_as_leader(Command::Acl(AclWrite::Copy { deleted: Vec::new(), rows })).await;
-        return Ok(None);
-    }
-    if is_forced || !host.is_server {
-        return Ok(None);
+    server: &Server,
+    command: Command,
+    initiator: Initiator,
+) -> Result<Reply, RemovalError> {
+    let catalog = server.raft().catalog();
+    let Some((token, host)) = revoked_token(&catalog, &command) else {
+        return Ok(server.propose_as_leader(command).await?);
+    };
+
+    // Check that the datacenter can do without a server. The next check waits for this write, so that it sees the result.
+    let mut _turn = None;
+    if host.is_server && initiator == (Initiator::Operator { is_forced: false }) {
+        _turn = Some(server.removal_turn().await);
+        let voters = voters(context, server, host).await;
+        if host.is_for_replication && voters.iter().any(|voter| voter.is_going && voter.responds) {
+            return Err(RemovalError::Replication(host.node.clone()));
+        }
+        may_go(&voters, Exit::CutOff)?;
     }
 
-    let turn = server.removal_turn().await;
-    if host.datacenter == *context.datacenter() {
-        server.voters().await.check_loss(&host.node)?;
-        return Ok(Some(turn));
+    // Make an ephemeral host permanent, so that the gossip key changes at once. A full disk must not prevent the removal.
+    if host.is_ephemeral && initiator != Initiator::Host {
+        let host = Some(HostIdentity { is_ephemeral: false, ..host.clone() }.into());
+        let rows = vec![AclRow::Token(Token { host, ..token.clone() }.into())];
+        let write = AclWrite::Copy { deleted: Vec::new(), rows };
+        let _key_changes_later = server.propose_as_leader(Command::Acl(write)).await;
     }
-    let voters = voters_elsewhere(context, &server.raft().catalog(), &host).await;
-    match command {
-        _ if host.is_for_replication && voters.is_alive(&host.node) => {
-            return Err(Harm::Replication(host.node.to_string()));
-        }
-        // `lictor remove` has taken the server out of Raft before.
-        Command::Host(_) => voters.check_departure(&host.node)?,
-        _ => voters.check_loss(&host.node)?,
+
+    // Revoke the token, and free the name. A server that may still run stays a member until it is out of Raft.
+    let reply = server.propose_as_leader(command).await?;
+    let node = withdrawn_node(&catalog, context.datacenter(), &token.secret).filter(|_| reply.is_ok());
+    if let Some(node) = node.filter(|_| !host.is_server || initiator == Initiator::Host) {
+        free_name(context, server, node).await;
     }
-    Ok(Some(turn))
+    Ok(reply)
 }
 
-fn ended_token(catalog: &Catalog, command: &Command) -> Option<(Token, HostIdentity)> {
+/// Removes the member of a host, and on the leader also its node.
+pub(super) async fn free_name(context: &Context, server: &Server, node: Text) {
+    let _is_known = context.pool.force_leave(&node, true).await;
+    let _is_removed = server.propose_as_leader(Command::Deregister { node, target: Target::Node }).await;
+}
+
+/// Returns the token of a current host that a command revokes.
+pub fn revoked_token<'a>(catalog: &'a Catalog, command: &Command) -> Option<(&'a Token, &'a HostIdentity)> {
     let token = match command {
         Command::Acl(AclWrite::DeleteToken { accessor, .. }) => catalog.token(*accessor)?,
-        Command::Host(write) => {
-            let HostWrite::Remove { datacenter, node, .. } = &**write else { return None };
-            let mut tokens = catalog.host_tokens(datacenter, node);
-            tokens.find(|token| token.host.as_ref().is_some_and(|host| !host.is_for_replication))?
-        }
+        Command::Host(write) => match &**write {
+            HostWrite::Retire { accessor, .. } => catalog.token(*accessor)?,
+            HostWrite::Remove { datacenter, node, .. } => {
+                let mut tokens = catalog.host_tokens(datacenter, node);
+                tokens.find(|token| token.host.as_ref().is_some_and(|host| !host.is_for_replication))?
+            }
+            _ => return None,
+        },
         _ => return None,
     };
-    let host = token.host.as_deref().filter(|host| !host.is_removed && !host.is_former)?;
-    Some((Token::clone(token), host.clone()))
+    Some((token, token.host.as_deref().filter(|host| !host.is_removed && !host.is_former)?))
 }
 
-/// Returns the servers of a host's datacenter. Which of them vote is not known here.
-async fn voters_elsewhere(context: &Context, catalog: &Catalog, host: &HostIdentity) -> Voters {
-    let members = context.wan_pool.as_ref().map(|pool| pool.members().borrow().clone()).unwrap_or_default();
-    let servers = catalog.invited_servers().filter(|other| other.datacenter == host.datacenter);
+/// Asks the voters in a host's datacenter whether they are alive. In another datacenter, each server counts as a voter.
+async fn voters(context: &Context, server: &Server, host: &HostIdentity) -> Vec<Voter> {
+    if host.datacenter == *context.datacenter() {
+        return server.voters(&host.node).await;
+    }
+    let catalog = server.raft().catalog();
+    let members = context.wan_members();
+    let connector = &context.connector_for(&host.datacenter);
     let mut voters = Vec::new();
-    for server in servers {
-        let member = members.get(&fold_key(&format!("{}.{}", server.node, server.datacenter).into()));
-        if let Some(member) = member.filter(|member| member.status != Status::Left) {
-            voters.push(async { (server.node.clone(), is_running(context, member).await) });
+    for other in catalog.invited_servers().filter(|other| other.datacenter == host.datacenter) {
+        let member = members.get(&fold_key(&format!("{}.{}", other.node, other.datacenter).into()));
+        let member = member.filter(|member| member.status != Status::Left);
+        let is_going = other.node == host.node;
+        if let Some(address) = member.and_then(|member| member.rpc_address()) {
+            voters.push(async move { Voter { is_going, responds: responds(connector, address).await } });
         }
     }
-    Voters(join_all(voters).await)
-}
-
-/// Gossip between datacenters needs minutes to notice a failure, so this also tries the port of the server.
-async fn is_running(context: &Context, server: &Member) -> bool {
-    let Some(address) = server.rpc_address().filter(|_| server.status == Status::Alive) else { return false };
-    let connect = Stream::connect_from(context.cluster.rpc().connector().local_address, address);
-    matches!(timeout(CONNECT_WAIT, connect).await, Ok(Ok(_)))
+    join_all(voters).await
 }

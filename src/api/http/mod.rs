@@ -28,6 +28,7 @@ mod listeners;
 mod page;
 #[cfg(test)]
 mod reference;
+pub mod removal;
 pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod routing;

@@ -56,7 +56,7 @@ impl Request {
         Request::new(Method::DELETE, path.into())
     }
 
-    fn new(method: Method, path: String) -> Request {
+    pub fn new(method: Method, path: String) -> Request {
         Request {
             method,
             path,

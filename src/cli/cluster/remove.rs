@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{
     invite::datacenters,
@@ -16,15 +16,17 @@ use crate::{
     failure::{Failure, Outcome, ResultExt},
     output::{count, print, print_error, report, value_text},
 };
-use lictor_admission::{
-    decide::remove::{Peer, RaftStep, Removal, RemoveError, Traces},
-    server::Overview,
+use lictor_admission::{decide::remove::Removal, server::Overview};
+use lictor_api::http::{
+    removal::{Attempt, PATH, Removed, StepError},
+    status::Source,
 };
 use lictor_catalog::check_host_name;
 use lictor_io::{
     host,
     pace::{MODERATE, wait_until},
 };
+use lictor_rpc::ErrorKind;
 
 #[derive(Args)]
 pub struct Remove {
@@ -52,6 +54,8 @@ const CHANGE_KEY: &str = "  export CONSUL_HTTP_TOKEN_FILE=/etc/lictor.d/keys/adm
 const SERVER: &str = "A server knows all secrets: its data directory has all tokens, and in the primary datacenter the keys of the authorities. Erase it, and its backups.
 If a stranger may have read them, run `sudo lictor rotate`.";
 
+/// Time for which a removal is repeated, for example during an election.
+const RETRY_TIME: Duration = Duration::from_secs(30);
 /// Longest wait for a change of the gossip key. It goes on without the command.
 const KEY_WAIT: Duration = Duration::from_secs(25);
 /// Time limit for the response of another datacenter.
@@ -73,73 +77,75 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>, is
     let own = known.first().cloned().unwrap_or_default();
     let agent = client.agent_info().await.unwrap_or_default();
     let own_node = value_text(&agent["Config"]["NodeName"]);
-    let removal = Removal::new(node, datacenter.as_deref(), &own_node, &own).map_err(refusal)?;
+    let removal = &Removal::new(node, datacenter.as_deref(), &own_node, &own)
+        .map_err(|error| Failure::new(error.to_string()))?;
     let datacenter = &removal.datacenter;
-    let entry = || Request::get(format!("/v1/catalog/node/{node}")).with("dc", datacenter);
-    let is_in_catalog = client.read::<Value>(entry()).await.is_ok_and(|entry| !entry.is_null());
 
-    // Take a server out of Raft, and then end the tokens of the host.
-    let peers = peers(client, datacenter).await;
-    let was_peer = peers.iter().any(|peer| removal.is_named(&peer.node));
-    let ends_quorum = was_peer && !leave_raft(client, &removal, &peers, is_forced).await?;
-    let request = Request::delete(format!("/v1/acl/host/{datacenter}/{node}")).with("role", "1");
-    // The leader of a peer has checked its quorum already.
-    let request = request.forced(is_forced || was_peer);
-    // Servers of 0.1.0 return `true` instead of the role.
-    let role: Value = client.read(request).await.context("Error removing the host")?;
-    let was_invited = role != false;
-    let members: Vec<Value> = client.read(Request::get("/v1/agent/members")).await.unwrap_or_default();
-    let is_member = members.iter().any(|member| removal.is_named(&value_text(&member["Name"])));
-    let ending =
-        removal.ending(Traces { was_invited, is_in_catalog, is_member, was_peer }).map_err(refusal)?;
+    let mut attempt = Attempt { routes: client, removal, is_forced, is_repeated: false };
+    let send = async || match ask_leader(&attempt).await {
+        Err(error) if error.0.is_server_error() => {
+            attempt.is_repeated = true;
+            Err(error)
+        }
+        result => Ok(result),
+    };
+    let removed = wait_until(RETRY_TIME, MODERATE, send).await.flatten();
+    let removed =
+        removed.map_err(|StepError(_, text)| Failure::new(format!("Error removing the host: {text}")))?;
+
+    let was_invited = removed.was_invited;
     report(match was_invited {
         true => format!("The token and the certificate of {node} have ended."),
         false => {
             format!("{node} has no token from an invitation. If it has another token, delete that yourself.")
         }
     });
-    if ends_quorum {
+    if removed.ends_quorum {
         return print(format_args!(
             "{datacenter} has no quorum without {node}, which therefore stays in Raft. Start its other servers or see `lictor operator raft recover`.\n{SERVER}"
         ));
     }
-
-    // Delete its member, if it has one, and its node.
-    let leave = || match removal.is_local {
-        true => Request::put(format!("/v1/agent/force-leave/{node}")),
-        false => Request::put(format!("/v1/agent/force-leave/{node}.{datacenter}")).with("wan", "1"),
-    };
-    let _status = client.send(leave().with("prune", "1")).await;
-    let body = json!({"Datacenter": datacenter, "Node": node}).to_string();
-    let deregister = || client.ok(Request::put("/v1/catalog/deregister").body(body.clone()));
-    let mut deregistered = deregister().await;
-    if was_peer && deregistered.is_err() {
-        // A client agent may have sent the request to the removed server.
-        deregistered = deregister().await;
-    }
-    match deregistered {
-        Ok(_) => report(format!("Removed {node} with its services from {datacenter}.")),
-        Err(error) if !ending.needs_deregistration => {
+    match removed.node_error {
+        None => report(format!("Removed {node} with its services from {datacenter}.")),
+        Some(error) if !removed.needs_deregistration => {
             report(format!("{datacenter} may still have the node in its catalog: {error}"))
         }
-        Err(error) => return Err(Failure::new(format!("Error removing the node: {error}"))),
+        Some(error) => return Err(Failure::new(format!("Error removing the node: {error}"))),
     }
     if was_invited {
         warn_of_datacenters(client, &known).await;
     }
-    if was_peer || role == "server" {
+    if removed.was_server {
         warn_of_invitations(client).await;
         report(SERVER);
     }
-    if !ending.knows_gossip_key {
+    if !removed.knows_gossip_key {
         return Ok(());
     }
     follow_key_change(client, was_invited, GOSSIP).await?;
     // An agent that still runs has refuted its leave. Without the new key, it would now count as failed.
-    if was_invited && client.read::<Value>(entry()).await.is_ok_and(|entry| entry.is_null()) {
-        let _status = client.send(leave().with("prune", "1")).await;
+    let entry = Request::get(format!("/v1/catalog/node/{node}")).with("dc", datacenter);
+    if was_invited && client.read::<Value>(entry).await.is_ok_and(|entry| entry.is_null()) {
+        attempt.prune_member().await;
     }
     Ok(())
+}
+
+/// Lets the leader remove the host. Without a leader that can, this command takes the same steps.
+async fn ask_leader(attempt: &Attempt<'_, Client>) -> Result<Removed, StepError> {
+    let Attempt { routes: client, removal, is_forced, is_repeated } = *attempt;
+    let request = Request::put(format!("{PATH}{}/{}", removal.datacenter, removal.node)).forced(is_forced);
+    let failed = |error| StepError(Client::status(&error), error.to_string());
+    let response =
+        client.send(request.with_any("repeated", is_repeated.then_some("1"))).await.map_err(failed)?;
+    match response.code {
+        200 => response.read().map_err(failed),
+        400 => Err(StepError(hyper::StatusCode::BAD_REQUEST, response.text())),
+        code if code == 404 || response.error_kind.as_deref() == Some(ErrorKind::NoLeader.as_str()) => {
+            attempt.run().await
+        }
+        code => Err(failed(client.refusal(code, response.text()))),
+    }
 }
 
 /// Waits until the servers have replaced the gossip key. If they do not do that, it prints `advice` and the commands for it.
@@ -238,50 +244,4 @@ async fn warn_of_datacenters(client: &Client, names: &[String]) {
         }
     };
     join_all(names.iter().map(warning)).await.into_iter().flatten().for_each(print_error);
-}
-
-/// Returns the Raft configuration of a datacenter. It is empty if it cannot be read.
-async fn peers(client: &Client, datacenter: &str) -> Vec<Peer> {
-    let request = Request::get("/v1/operator/raft/configuration").with("dc", datacenter);
-    let configuration = client.read::<Value>(request).await.unwrap_or_default();
-    let peer = |server: &Value| Peer {
-        id: value_text(&server["ID"]),
-        node: value_text(&server["Node"]),
-        is_voter: server["Voter"] == true,
-        is_leader: server["Leader"] == true,
-    };
-    configuration["Servers"].as_array().into_iter().flatten().map(peer).collect()
-}
-
-/// Returns `false` if a forced removal must leave the server in Raft, because its vote is needed to revoke its token.
-async fn leave_raft(
-    client: &Client,
-    removal: &Removal,
-    peers: &[Peer],
-    is_forced: bool,
-) -> Result<bool, Failure> {
-    let datacenter = &removal.datacenter;
-    // No host has this name, so this only checks the right, before anything changes.
-    let probe = Request::delete(format!("/v1/acl/host/{datacenter}/-"));
-    client.ok(probe).await.context("Error removing the host")?;
-    for step in removal.raft_steps(peers).map_err(refusal)? {
-        match step {
-            RaftStep::TransferLeadership => {
-                let request = Request::post("/v1/operator/raft/transfer-leader").with("dc", datacenter);
-                client.ok(request).await.context("Error choosing another leader")?;
-            }
-            RaftStep::RemovePeer { id } => {
-                let request = Request::delete("/v1/operator/raft/peer").with("dc", datacenter).with("id", id);
-                match client.ok(request).await {
-                    Err(ClientError::Status(409, _)) if is_forced => return Ok(false),
-                    result => drop(result.context("Error removing the server from Raft")?),
-                }
-            }
-        }
-    }
-    Ok(true)
-}
-
-fn refusal(error: RemoveError) -> Failure {
-    Failure::new(error.to_string())
 }

@@ -7,7 +7,6 @@ use std::{
 
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep};
 
 use super::{
     layout::Layout,
@@ -17,14 +16,15 @@ use crate::{
     client::{Client, Request},
     output::{print_error, report},
 };
-use lictor_admission::{
-    decide::remove::{LeaveError, Voter, check_leave},
-    host::standing::COPY_FILE,
-};
+use lictor_admission::host::standing::COPY_FILE;
 use lictor_api::http::status::Member;
+use lictor_cluster::{EndsQuorum, Exit, Voter, may_go};
 use lictor_config::Config;
-use lictor_io::net::{has_address, own_addresses};
-use lictor_rpc::Standing;
+use lictor_io::{
+    net::{has_address, own_addresses},
+    pace::{QUICK, wait_until},
+};
+use lictor_rpc::{Standing, responds};
 
 /// What a reset does in the datacenter.
 pub enum Departure {
@@ -39,9 +39,23 @@ pub enum Departure {
     },
 }
 
+/// Why a server does not leave by itself.
+#[derive(Debug, thiserror::Error)]
+pub enum LeaveError {
+    #[error(
+        "the agent does not respond, so this server cannot leave; start it, or run `lictor remove` on another host"
+    )]
+    NoAgent,
+    #[error("this server reaches no leader, so it cannot leave")]
+    NoLeader,
+    #[error("this is the only voting server, so its datacenter would end with it; add another one first")]
+    OnlyVoter,
+    #[error("too few other voting servers respond ({} of {}), so there would be no quorum", .0.alive, .0.voters)]
+    NoQuorum(EndsQuorum),
+}
+
 /// Time limit for the servers to elect a leader.
 const ELECTION_WAIT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time limit for each question to the agent.
 const AGENT_WAIT: Duration = Duration::from_secs(10);
 
@@ -88,17 +102,23 @@ pub async fn plan_departure(layout: &Layout, config: &Config, is_forced: bool) -
 
 /// Checks that the other servers would have a quorum without this one.
 pub async fn check_server(agent: &Client, config: &Config, servers: &Servers) -> Result<(), LeaveError> {
-    let has_leader = wait_for_leader(agent).await?;
+    let has_leader = async || match read::<String>(agent, "/v1/status/leader").await {
+        Ok(leader) if leader.is_empty() => Err(LeaveError::NoLeader),
+        result => Ok(result),
+    };
+    wait_until(ELECTION_WAIT, QUICK, has_leader).await??;
     let members: Vec<Member> = read(agent, "/v1/agent/members").await?;
     let peers: Vec<SocketAddr> = read(agent, "/v1/status/peers").await?;
     let voter = async |peer: SocketAddr| {
         let member = members.iter().find(|member| member.is_server() && rpc_address(member) == Some(peer));
-        let is_own = member.is_some_and(|member| member.name.eq_ignore_ascii_case(&config.node_name));
-        let is_alive =
-            member.is_some_and(|member| member.status() == "alive") && servers.responds(peer).await;
-        Voter { is_own, is_alive }
+        let is_going = member.is_some_and(|member| member.name.eq_ignore_ascii_case(&config.node_name));
+        // A server that is leaving still responds.
+        let stays = member.is_some_and(|member| member.status() == "alive");
+        Voter { is_going, responds: stays && responds(&servers.connector, peer).await }
     };
-    check_leave(&join_all(peers.into_iter().map(voter)).await, has_leader)
+    let checked = may_go(&join_all(peers.into_iter().map(voter)).await, Exit::Leaves);
+    checked
+        .map_err(|error| if error.voters == 0 { LeaveError::OnlyVoter } else { LeaveError::NoQuorum(error) })
 }
 
 pub fn refusal(error: LeaveError) -> String {
@@ -111,18 +131,6 @@ fn rpc_address(member: &Member) -> Option<SocketAddr> {
 
 async fn read<T: DeserializeOwned>(agent: &Client, path: &'static str) -> Result<T, LeaveError> {
     agent.read(Request::get(path).deadline(AGENT_WAIT)).await.map_err(|_| LeaveError::NoAgent)
-}
-
-/// Returns whether the agent has a leader, after an election if there is one.
-async fn wait_for_leader(agent: &Client) -> Result<bool, LeaveError> {
-    let deadline = Instant::now() + ELECTION_WAIT;
-    while read::<String>(agent, "/v1/status/leader").await?.is_empty() {
-        if Instant::now() >= deadline {
-            return Ok(false);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(true)
 }
 
 /// Lets the agent leave. Returns `false`, and prints the reason, if the datacenter may still need it.

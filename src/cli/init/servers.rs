@@ -8,7 +8,6 @@ use std::{
 };
 
 use futures_util::StreamExt;
-use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::layout::{Layout, stored_secrets};
@@ -31,7 +30,7 @@ use lictor_rpc::{
 /// The servers of the host's datacenter.
 pub struct Servers {
     addresses: Vec<SocketAddr>,
-    connector: Connector,
+    pub connector: Connector,
     token: Secret,
     node_id: Uuid,
 }
@@ -88,12 +87,6 @@ impl Servers {
             }
         }
         standing
-    }
-
-    /// Returns whether a server responds right now. Gossip notices a failure only after some seconds.
-    pub async fn responds(&self, server: SocketAddr) -> bool {
-        let request = HostRequest { action: HostAction::Authorities, origin: None, id: None };
-        matches!(timeout(Wait::DIRECT.0, request.send(&self.connector, server)).await, Ok(Ok(_)))
     }
 
     /// Returns the certificate authorities that this host trusts, as DER.

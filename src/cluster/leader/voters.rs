@@ -16,7 +16,13 @@ use std::{
 
 use uuid::Uuid;
 
-use crate::server_member::{ServerMember, ServerMembers};
+use crate::{
+    server::{
+        poll::{ANSWER_AGE_MAX, POLL_INTERVAL},
+        quorum::{Exit, Voter, may_go},
+    },
+    server_member::{ServerMember, ServerMembers},
+};
 use lictor_catalog::{Autopilot, COMMAND_VERSION, Text};
 use lictor_gossip::Status;
 
@@ -155,9 +161,6 @@ struct Answer {
     missing_entries: u64,
 }
 
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Age at which an answer does not count any more. It allows for one slow request.
-const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
 const NOTICE_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Voters {
@@ -287,11 +290,15 @@ impl Voters {
     /// Returns the next change to the Raft configuration.
     fn change(&self, input: &Input, now: Instant) -> Option<Action> {
         let has_left = |server: &&Server| status(input, server) == Some(Status::Left);
-        if let Some(server) = self.others(input).filter(has_left).find(|server| self.is_spare(input, server))
-        {
-            return Some(Action::Remove { id: server.id, failed: None });
-        }
         let voters = input.servers.iter().filter(|server| server.votes);
+        let responds = |id| id == self.raft_id || input.answering.contains(&id);
+        for server in self.others(input).filter(has_left) {
+            let voter =
+                |voter: &Server| Voter { is_going: voter.id == server.id, responds: responds(voter.id) };
+            if may_go(&Vec::from_iter(voters.clone().map(voter)), Exit::Leaves).is_ok() {
+                return Some(Action::Remove { id: server.id, failed: None });
+            }
+        }
         let responding = voters.clone().filter(|server| self.responds(server)).count();
         if 2 * responding <= voters.count() {
             // No majority could confirm a change.
@@ -302,14 +309,6 @@ impl Voters {
             .or_else(|| self.update(input))
             .or_else(|| self.add(input))
             .or_else(|| self.promote(input, now))
-    }
-
-    /// Returns whether a majority of the other voters answers. Otherwise the removal of this server could be neither completed
-    /// nor taken back, and its return would not restore the quorum.
-    fn is_spare(&self, input: &Input, server: &Server) -> bool {
-        let remaining = input.servers.iter().filter(|other| other.votes && other.id != server.id);
-        let answers = |other: &&Server| other.id == self.raft_id || input.answering.contains(&other.id);
-        2 * remaining.clone().filter(answers).count() > remaining.count()
     }
 
     fn others<'a>(&self, input: &Input<'a>) -> impl Iterator<Item = &'a Server> {

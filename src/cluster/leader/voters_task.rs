@@ -18,7 +18,10 @@ use super::{
     voters::{Action, Description, Health, Input, Server, Voters},
 };
 use crate::{
-    server::reports::{Reporter, Reports},
+    server::{
+        poll::Poll,
+        reports::{Reporter, Reports},
+    },
     server_member::{ServerMember, ServerMembers, server_members},
     server_view::ServerView,
 };
@@ -41,6 +44,7 @@ pub struct VotersTask {
     pub node_id: Uuid,
     pub datacenter: Text,
     pub rpc: rpc::Client,
+    pub poll: Poll,
     /// The gossip pool, from which replaced servers are removed. `None` if there is none.
     pub pool: Option<Pool>,
     /// The health of the servers, by Raft ID. Empty if this server does not lead.
@@ -137,8 +141,8 @@ impl VotersTask {
                 let mut obsolete = Vec::new();
                 let change = match action {
                     Action::Describe { node_id, address } => {
-                        let rpc = self.rpc.clone();
-                        answers.spawn_boxed(async move { (node_id, now, rpc.describe(address).await) });
+                        let VotersTask { rpc, poll, .. } = self.clone();
+                        answers.spawn_boxed(async move { (node_id, now, poll.ask(&rpc, address).await) });
                         continue;
                     }
                     Action::Notice(text) => {

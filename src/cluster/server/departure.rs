@@ -76,7 +76,7 @@ impl Server {
                 let _is_repeated = raft.transfer_leadership(None).await;
             }
             let is_excluded =
-                raft.leader().is_none() && self.survey().await.has_leader() && raft.leader().is_none();
+                raft.leader().is_none() && self.poll_all().await.has_leader() && raft.leader().is_none();
             excluded_since = is_excluded.then(|| excluded_since.unwrap_or_else(now));
             if excluded_since.is_some_and(|since| now() - since >= SILENCE_AFTER_REMOVAL) {
                 break;

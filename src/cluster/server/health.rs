@@ -1,9 +1,6 @@
 //! The health of one server, and of all servers together.
 
-use std::{
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, time::Duration};
 
 use uuid::Uuid;
 
@@ -36,14 +33,6 @@ pub struct ServerStatus {
     pub last_contact: Option<Duration>,
     /// The time at which `healthy` last changed, in the format of RFC 3339.
     pub stable_since: Text,
-}
-
-/// A summary that a follower has received from the leader.
-#[derive(Clone, Copy)]
-pub(super) struct ReportedHealth {
-    pub summary: HealthSummary,
-    pub leader: SocketAddr,
-    pub asked: Instant,
 }
 
 /// The health of all servers together. The default says that it is not known.

@@ -3,11 +3,11 @@
 //! - `writes`: writes to the catalog, through the leader
 //! - `permitted`: the catalog as other agents and DNS clients receive it
 //! - `bootstrap`, `bootstrap_task`: creation of a datacenter by several servers
-//! - `departure`, `operator`: changes of the leader and of the Raft configuration
+//! - `departure`, `operator`, `quorum`: changes of the leader and of the Raft configuration
 //! - `read_replica`: the warning of a read replica that votes
 //! - `sign`, `signing`, `sign_limit`: the certificate authority of the service mesh
 //! - `status`, `health`, `reports`, `absences`, `metrics`: what operators see
-//! - `survey`, `survey_task`: comparison with the other servers, for clocks and for the streams of proxies
+//! - `poll`, `survey`, `survey_task`: comparison with the other servers, for clocks and for the streams of proxies
 
 mod absences;
 mod bootstrap;
@@ -20,6 +20,7 @@ mod last_contacts;
 pub(super) mod metrics;
 pub(super) mod operator;
 mod permitted;
+pub(crate) mod poll;
 pub(crate) mod quorum;
 mod read_replica;
 pub(super) mod reports;
@@ -62,7 +63,6 @@ use super::{
 };
 use bootstrap_task::BootstrapTask;
 use coordinates::CoordinateUpdates;
-use health::ReportedHealth;
 use lictor_catalog::{
     Autopilot, Key, NodeCoordinate, Subscribe, Text, Topic, View, config_entry::ConfigEntry, wait_until,
 };
@@ -105,13 +105,9 @@ pub struct Server {
     cost_check: Arc<tokio::sync::Mutex<()>>,
     snapshots: SnapshotTasks,
     bootstrap: BootstrapTask,
-    /// The health of the servers, as the leader has last reported it to this follower.
-    reported_health: Mutex<Option<ReportedHealth>>,
     supervisor: Supervisor,
     /// Instances of this agent that its own DNS responses leave out.
     left_out: watch::Sender<BTreeSet<Key>>,
-    /// The servers whose clock differs, with the seconds that it is ahead. Empty unless this server leads.
-    wrong_clocks: Mutex<Vec<(Text, i64)>>,
     /// Is held from the check of a server's removal until its write.
     removals: Arc<tokio::sync::Mutex<()>>,
     /// Empty until this server has left.
@@ -153,6 +149,7 @@ impl Server {
             datacenter: identity.datacenter.clone(),
             rpc: rpc.clone(),
             pool: settings.pool,
+            poll: poll::Poll::default(),
             health: Arc::default(),
             reports: Arc::default(),
             expected: identity.bootstrap_expect,
@@ -186,10 +183,8 @@ impl Server {
             cost_check: Arc::default(),
             snapshots: SnapshotTasks::default(),
             bootstrap: BootstrapTask::new(setup, raft.clone()),
-            reported_health: Mutex::default(),
             supervisor: setup.supervisor.clone(),
             left_out: watch::Sender::default(),
-            wrong_clocks: Mutex::default(),
             departure: tokio::sync::OnceCell::new(),
             removals: Arc::default(),
             absences: Mutex::default(),
@@ -227,12 +222,8 @@ impl Server {
         }
         tasks.spawn_boxed(self.duties.clone().run(raft, leadership, members, ready, stop.clone()));
         tasks.spawn_boxed(self.clone().join_datacenter(stop.clone()));
-        spawn_until(tasks, stop, self.clone().follow_health());
         spawn_until(tasks, stop, self.clone().compare_with_others());
         spawn_until(tasks, stop, self.clone().identify());
-        if self.identity.is_read_replica {
-            spawn_until(tasks, stop, self.clone().warn_of_unwanted_vote());
-        }
     }
 
     /// Creates a datacenter with other servers, or waits until a leader adds this server. After an error, the task ends

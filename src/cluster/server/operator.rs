@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use uuid::Uuid;
 
+use super::quorum::{EndsQuorum, Exit, may_go};
 use crate::{
     leader::{LostServer, Term},
     server_member::server_members,
@@ -39,11 +40,11 @@ impl super::Server {
     }
 
     /// Checks that [`Self::remove_peer`] would not end a working quorum.
-    pub async fn check_spare_peer(&self, name: PeerName<'_>) -> Result<(), super::quorum::EndsQuorum> {
+    pub async fn check_spare_peer(&self, name: PeerName<'_>) -> Result<(), EndsQuorum> {
         let peers = self.peers_by_node();
         let id = removable(&peers, self.raft.id(), name).ok();
         match peers.iter().find(|server| Some(server.id) == id) {
-            Some(server) => self.voters().await.check_departure(&server.peer.name),
+            Some(server) => may_go(&self.voters(&server.peer.name).await, Exit::Leaves),
             None => Ok(()),
         }
     }

@@ -1,43 +1,40 @@
-//! Decides whether a datacenter can do without one of its servers.
+//! Decides whether a server may go. The leader, `lictor remove` and `lictor reset` all ask [`may_go`].
 
-use lictor_catalog::Text;
-
-/// The voting servers of a datacenter, each with whether it is alive.
-pub struct Voters(pub Vec<(Text, bool)>);
-
-/// Error if a datacenter that works would stop.
-#[derive(Debug, PartialEq, thiserror::Error)]
-#[error(
-    "without {node}, {alive} of {voters} voting servers would run, so the datacenter would have no quorum; add a server or remove the lost ones first, or use -force"
-)]
-pub struct EndsQuorum {
-    node: String,
-    alive: usize,
-    voters: usize,
+/// A voting server.
+#[derive(Clone, Copy)]
+pub struct Voter {
+    /// Whether this is the server that would go.
+    pub is_going: bool,
+    /// Whether it has just responded to a request or a heartbeat. Gossip notices a failure too late for that.
+    pub responds: bool,
 }
 
-impl Voters {
-    pub fn is_alive(&self, node: &str) -> bool {
-        self.0.iter().any(|(name, is_alive)| *is_alive && name.eq_ignore_ascii_case(node))
-    }
+/// How a server goes.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Exit {
+    /// It leaves the Raft configuration. Without a majority of the others, that can be neither completed nor taken back.
+    Leaves,
+    /// It loses its certificate, but still counts as a voter. That harms only a quorum that exists.
+    CutOff,
+}
 
-    /// Checks that a server can be cut off while it still counts as a voter.
-    pub fn check_loss(&self, node: &str) -> Result<(), EndsQuorum> {
-        self.check(node, self.0.len())
-    }
+/// Error if a datacenter needs a server.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error(
+    "without that server, {alive} of {voters} voting servers would run, so the datacenter would have no quorum; add a server or remove the lost ones first, or use -force"
+)]
+pub struct EndsQuorum {
+    pub alive: usize,
+    pub voters: usize,
+}
 
-    /// Checks that a server can leave the Raft configuration.
-    pub fn check_departure(&self, node: &str) -> Result<(), EndsQuorum> {
-        self.check(node, self.0.len().saturating_sub(1))
-    }
-
-    fn check(&self, node: &str, voters: usize) -> Result<(), EndsQuorum> {
-        let alive = self.0.iter().filter(|(_, is_alive)| *is_alive).count();
-        if self.is_alive(node) && 2 * alive > self.0.len() && 2 * (alive - 1) <= voters {
-            return Err(EndsQuorum { node: node.into(), alive: alive - 1, voters });
-        }
-        Ok(())
-    }
+/// Checks that a datacenter can do without a server, which need not be one of its voters.
+pub fn may_go(all: &[Voter], exit: Exit) -> Result<(), EndsQuorum> {
+    let has_quorum = 2 * all.iter().filter(|voter| voter.responds).count() > all.len();
+    let alive = all.iter().filter(|voter| voter.responds && !voter.is_going).count();
+    let voters = all.iter().filter(|voter| exit == Exit::CutOff || !voter.is_going).count();
+    let is_harmless = 2 * alive > voters || exit == Exit::CutOff && !has_quorum;
+    if is_harmless { Ok(()) } else { Err(EndsQuorum { alive, voters }) }
 }
 
 #[cfg(test)]
@@ -45,25 +42,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_end_of_a_working_quorum_is_refused() {
-        // Capitals are alive. The results are those for the loss and for the departure of the first server.
-        for (servers, expected) in [
-            ("A", [false, false]),
-            ("AB", [false, true]),
-            ("ABC", [true, true]),
-            ("ABc", [false, false]),
-            ("aBC", [true, true]),
-            ("Abc", [true, true]),
-            ("ABCd", [false, true]),
-            ("BC", [true, true]),
+    fn server_goes_only_if_the_others_keep_a_quorum() {
+        // Capitals respond, and A goes. Then the numbers of living and of all voters in the refusal, for each exit.
+        for (servers, cut_off, leaves) in [
+            ("A", Some((0, 1)), Some((0, 0))),
+            ("AB", Some((1, 2)), None),
+            ("ABC", None, None),
+            ("ABc", Some((1, 3)), Some((1, 2))),
+            ("aBC", None, None),
+            ("aB", None, None),
+            ("Abc", None, Some((0, 2))),
+            ("ABCd", Some((2, 4)), None),
+            ("ABCDe", None, None),
+            ("ABCde", Some((2, 5)), Some((2, 4))),
+            ("BC", None, None),
+            ("BCd", None, None),
         ] {
-            let voters =
-                Voters(servers.chars().map(|name| (name.to_string().into(), name.is_uppercase())).collect());
-            assert_eq!(
-                [voters.check_loss("a").is_ok(), voters.check_departure("a").is_ok()],
-                expected,
-                "{servers}"
-            );
+            let voter = |name: char| Voter { is_going: "aA".contains(name), responds: name.is_uppercase() };
+            let voters = Vec::from_iter(servers.chars().map(voter));
+            let refusal = |exit| may_go(&voters, exit).err().map(|error| (error.alive, error.voters));
+            assert_eq!([Exit::CutOff, Exit::Leaves].map(refusal), [cut_off, leaves], "{servers}");
         }
     }
 }

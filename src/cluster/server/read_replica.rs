@@ -1,12 +1,7 @@
 //! Warns if a server votes although it has the setting `read_replica`. The leader takes no vote from a running server,
 //! because the datacenter would tolerate fewer failures.
 
-use std::{sync::Arc, time::Duration};
-
 use super::Server;
-
-/// Interval at which a read replica checks whether it has got a vote.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Server {
     /// Returns a warning with advice if this server should be a read replica, but votes.
@@ -31,16 +26,12 @@ impl Server {
         Some(format!("this server has read_replica, but keeps the vote that it already has{until}; {advice}"))
     }
 
-    /// Logs the warning each time that this server gets a vote. Never returns.
-    pub(super) async fn warn_of_unwanted_vote(self: Arc<Self>) {
-        let mut logged = None;
-        loop {
-            let warning = self.unwanted_vote();
-            if let Some(text) = warning.as_ref().filter(|_| warning != logged) {
-                tracing::warn!("{text}");
-            }
-            logged = warning;
-            tokio::time::sleep(CHECK_INTERVAL).await;
+    /// Logs the warning if it differs from the last one.
+    pub(super) fn warn_of_unwanted_vote(&self, logged: &mut Option<String>) {
+        let warning = self.unwanted_vote();
+        if let Some(text) = warning.as_ref().filter(|_| warning != *logged) {
+            tracing::warn!("{text}");
         }
+        *logged = warning;
     }
 }

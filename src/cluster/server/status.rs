@@ -1,10 +1,10 @@
 //! The status of all servers, as operators and other servers see it.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use super::{
     Server,
-    health::{HealthSummary, ReportedHealth, ServerStatus},
+    health::{HealthSummary, ServerStatus},
     reports::Reporter,
 };
 use crate::{
@@ -24,9 +24,6 @@ use lictor_raft as raft;
 use lictor_raft::{Leadership, ServerId};
 use lictor_rpc as rpc;
 
-/// Interval at which a follower asks the leader for the summary, and the age at which it does not count any more.
-const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for the results of the leader's next health poll.
 const POLL_WAIT: Duration = Duration::from_secs(3);
 
@@ -75,6 +72,7 @@ impl Server {
                 .tls
                 .as_ref()
                 .is_some_and(|tls| tls.has_expired_certificate()),
+            report: Some(self.report()),
             are_servers_healthy: summary.is_healthy,
             failure_tolerance: summary.failure_tolerance,
             problems: lock(&self.duties.voters.reports).list(self.raft.is_leader(), now()),
@@ -159,30 +157,8 @@ impl Server {
         if self.raft.is_leader() {
             return HealthSummary::of(&self.servers());
         }
-        let reported = *lock(&self.reported_health);
-        let is_current = |reported: &ReportedHealth| {
-            Some(reported.leader) == self.router.leader() && now() <= reported.asked + REPORT_AGE_MAX
-        };
-        reported.filter(is_current).map(|reported| reported.summary).unwrap_or_default()
-    }
-
-    /// Asks the leader for the health of the servers while this server follows it.
-    pub(super) async fn follow_health(self: Arc<Self>) {
-        loop {
-            if let Some(leader) = self.router.leader().filter(|_| !self.raft.is_leader()) {
-                let asked = now();
-                let reported = self.rpc.describe(leader).await.ok().map(|described| {
-                    let reporter = Reporter::Server(described.node_id);
-                    lock(&self.duties.voters.reports).put(reporter, described.problems, now());
-                    let summary = HealthSummary {
-                        is_healthy: described.are_servers_healthy,
-                        failure_tolerance: described.failure_tolerance,
-                    };
-                    ReportedHealth { summary, leader, asked }
-                });
-                *lock(&self.reported_health) = reported;
-            }
-            tokio::time::sleep(REPORT_INTERVAL).await;
-        }
+        let leader = self.router.leader().and_then(|leader| self.duties.voters.poll.last(leader));
+        let leader = leader.unwrap_or_default();
+        HealthSummary { is_healthy: leader.are_servers_healthy, failure_tolerance: leader.failure_tolerance }
     }
 }

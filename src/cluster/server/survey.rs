@@ -10,7 +10,7 @@ pub(super) struct Survey(pub Vec<Surveyed>);
 pub(super) struct Surveyed {
     pub name: Text,
     pub votes: bool,
-    /// `None` if it did not respond, or is too old. Its clock is converted to the start of the survey.
+    /// `None` if it did not respond. That of 0.1.0 is empty.
     pub report: Option<Report>,
 }
 

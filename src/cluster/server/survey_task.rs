@@ -1,27 +1,26 @@
-//! Asks the other servers for their reports, and acts on the [`Survey`]. The leader does so to compare the clocks. Other
-//! servers do so only while they have no leader, or many proxies.
+//! Acts on the [`Survey`] of the other servers. The leader has their responses from its management of the voters. A follower asks
+//! its leader. A server asks all others only while it has no leader, or many proxies to share.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use super::quorum::Voters;
 use super::{
     Server,
+    poll::POLL_INTERVAL,
+    quorum::Voter,
+    reports::Reporter,
     survey::{PROXIES_KEPT, Survey, Surveyed},
 };
-use crate::leader::Term;
 use crate::{
-    leader::unix_secs,
+    leader::{Term, VotersTask, unix_secs},
     server_member::{has_grpc_port, server_members},
 };
 use lictor_catalog::{Text, fold_key};
-use lictor_io::{clock, mutex::lock};
+use lictor_io::{clock, driver::Driver, mutex::lock};
 use lictor_rpc::Report;
 
-/// Pause between two surveys.
-const INTERVAL: Duration = Duration::from_secs(2);
 /// Time limit for a report. A server that takes longer counts as silent.
 const REPORT_WAIT: Duration = Duration::from_secs(2);
 /// Time without a leader from which a server may be cut off. An election is much shorter.
@@ -55,33 +54,42 @@ impl Server {
             );
             (name.clone(), text)
         };
-        lock(&self.wrong_clocks).iter().map(problem).collect()
+        self.survey().wrong_clocks().iter().filter(|_| self.raft.is_leader()).map(problem).collect()
     }
 
     pub(super) async fn compare_with_others(self: Arc<Self>) {
-        let (streams, mut led_at) = (self.proxy_streams(), Instant::now());
-        loop {
-            sleep(INTERVAL).await;
+        let driver = Driver::new(&self.supervisor, "comparing the servers").every(POLL_INTERVAL);
+        let mut led_at = Instant::now();
+        let mut logged = None;
+        let compare = async move || {
             if self.raft.leader().is_some() {
                 led_at = Instant::now();
             }
-            let is_lost = led_at.elapsed() >= LEADER_WAIT;
-            let is_needed = is_lost || self.raft.is_leader() || streams.count() > PROXIES_KEPT;
-            let start = Instant::now();
-            let start_secs = clock::utc().timestamp();
-            let survey = if is_needed { self.survey().await } else { Survey(Vec::new()) };
-            if survey.agrees_on(start_secs) {
-                self.duties.date.set(start_secs, start);
-            }
-            *lock(&self.wrong_clocks) =
-                if self.raft.is_leader() { survey.wrong_clocks() } else { Vec::new() };
-            *lock(&self.external_checks.differing) =
-                survey.other_external_checks(self.external_checks.digest());
-            let has_leader = self.raft.leader().is_some();
-            streams.departures().set_cut_off(is_lost && !has_leader && survey.may_have_leader());
-            if has_leader {
-                streams.ask_to_move(survey.excess(streams.count()).min(MOVES_MAX), Instant::now());
-            }
+            self.warn_of_unwanted_vote(&mut logged);
+            self.compare(led_at.elapsed() >= LEADER_WAIT).await;
+        };
+        driver.run(compare).await
+    }
+
+    async fn compare(&self, is_lost: bool) {
+        let streams = self.proxy_streams();
+        let survey = if is_lost || streams.count() > PROXIES_KEPT {
+            self.poll_all().await
+        } else if self.raft.is_leader() {
+            self.survey()
+        } else {
+            join_all(self.router.leader().map(|leader| self.poll(leader))).await;
+            Survey(Vec::new())
+        };
+        let now_secs = clock::utc().timestamp();
+        if survey.agrees_on(now_secs) {
+            self.duties.date.set(now_secs, Instant::now());
+        }
+        *lock(&self.external_checks.differing) = survey.other_external_checks(self.external_checks.digest());
+        let has_leader = self.raft.leader().is_some();
+        streams.departures().set_cut_off(is_lost && !has_leader && survey.may_have_leader());
+        if has_leader {
+            streams.ask_to_move(survey.excess(streams.count()).min(MOVES_MAX), Instant::now());
         }
     }
 
@@ -91,40 +99,57 @@ impl Server {
             .is_some_and(|term| term.with_date(self.duties.date.clone()).confirms(unix_secs))
     }
 
-    /// Asks the voters whether they are alive. Gossip would notice a failure only after some seconds.
-    pub async fn voters(&self) -> Voters {
-        let Survey(servers) = self.survey().await;
-        let members = self.members.borrow().clone();
-        // That version sends no report.
-        let is_old = |name: &Text| {
-            let member = members.get(&fold_key(name));
-            member
-                .is_some_and(|member| member.status.is_present() && member.tag_or_empty("lictor") == "0.1.0")
+    /// Asks the voters whether they are alive. `going` is the name of the server that would go.
+    pub async fn voters(&self, going: &str) -> Vec<Voter> {
+        let voters = self.poll_all().await.0.into_iter().filter(|server| server.votes);
+        let voter = |server: Surveyed| Voter {
+            is_going: server.name.eq_ignore_ascii_case(going),
+            responds: server.report.is_some(),
         };
-        let voters = servers.iter().filter(|server| server.votes);
-        Voters(
-            voters
-                .map(|server| (server.name.clone(), server.report.is_some() || is_old(&server.name)))
-                .collect(),
-        )
+        voters.map(voter).collect()
     }
 
-    pub(super) async fn survey(&self) -> Survey {
-        let members = server_members(&self.members.borrow(), &self.identity.datacenter);
-        let (own, start) = (self.report(), Instant::now());
-        let ask = |lictor_raft::Server { id, peer, votes }| {
-            let address = members.get(&peer.node_id).map_or(peer.address, |member| member.address);
-            async move {
-                if id == self.raft.id() {
-                    return Surveyed { name: peer.name, votes, report: Some(own) };
-                }
-                let report = timeout(REPORT_WAIT, self.rpc.report(address)).await.ok().and_then(Result::ok);
-                // This process may have been suspended since the start.
-                let earlier = |secs: i64| secs.saturating_sub_unsigned(start.elapsed().as_secs());
-                let report = report.map(|it| Report { unix_secs: it.unix_secs.map(earlier), ..it });
-                Surveyed { name: peer.name, votes, report }
+    /// Asks all other servers now.
+    pub(super) async fn poll_all(&self) -> Survey {
+        let others = self.current_peers().into_iter().filter(|server| server.id != self.raft.id());
+        join_all(Vec::from_iter(others.map(|server| self.poll(server.peer.address)))).await;
+        self.survey()
+    }
+
+    async fn poll(&self, server: SocketAddr) {
+        let VotersTask { poll, reports, .. } = &self.duties.voters;
+        match timeout(REPORT_WAIT, poll.ask(&self.rpc, server)).await {
+            Ok(Ok(leader)) if self.router.leader() == Some(server) => {
+                lock(reports).put(Reporter::Server(leader.node_id), leader.problems, crate::now());
+            }
+            Ok(Ok(_)) => {}
+            Ok(Err(_)) | Err(_) => poll.forget(server),
+        }
+    }
+
+    /// Returns the last responses of the servers.
+    fn survey(&self) -> Survey {
+        let own_id = self.raft.datacenter_id();
+        let surveyed = |lictor_raft::Server { id, peer, votes }| {
+            let last = self.duties.voters.poll.last(peer.address);
+            let last = last.filter(|last| last.datacenter_id.zip(own_id).is_none_or(|(id, own)| id == own));
+            let report = last.map(|last| last.report.unwrap_or_default());
+            Surveyed {
+                name: peer.name,
+                votes,
+                report: if id == self.raft.id() { Some(self.report()) } else { report },
             }
         };
-        Survey(join_all(self.raft.servers().into_iter().map(ask).collect::<Vec<_>>()).await)
+        Survey(self.current_peers().into_iter().map(surveyed).collect())
+    }
+
+    /// Returns the Raft configuration, with the addresses that gossip knows.
+    fn current_peers(&self) -> Vec<lictor_raft::Server> {
+        let members = server_members(&self.members.borrow(), &self.identity.datacenter);
+        let mut servers = self.raft.servers();
+        for lictor_raft::Server { peer, .. } in &mut servers {
+            peer.address = members.get(&peer.node_id).map_or(peer.address, |member| member.address);
+        }
+        servers
     }
 }

@@ -41,6 +41,7 @@ mod outages;
 mod problems;
 mod read_replicas;
 mod remote_requests;
+mod removals;
 mod repeated_setup;
 mod replicas;
 mod restarts;
@@ -101,6 +102,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     problems::SCENARIOS,
     read_replicas::SCENARIOS,
     remote_requests::SCENARIOS,
+    removals::SCENARIOS,
     repeated_setup::SCENARIOS,
     replicas::SCENARIOS,
     restarts::SCENARIOS,

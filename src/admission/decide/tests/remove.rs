@@ -98,27 +98,6 @@ fn removal_warns_of_the_gossip_key_unless_the_node_has_no_agent() {
 }
 
 #[test]
-fn server_leaves_only_if_the_others_keep_a_quorum() {
-    use crate::decide::remove::{LeaveError, Voter, check_leave};
-
-    // The own server is `o`, a living one `+`, and a failed one `-`.
-    for (voters, has_leader, expected) in [
-        ("o++", true, Ok(())),
-        ("o+", true, Ok(())),
-        ("o+++-", true, Ok(())),
-        ("++-", true, Ok(())),
-        ("o++", false, Err(LeaveError::NoLeader)),
-        ("o", true, Err(LeaveError::OnlyVoter)),
-        ("o+-", true, Err(LeaveError::NoQuorum { alive: 1, others: 2 })),
-        ("o++--", true, Err(LeaveError::NoQuorum { alive: 2, others: 4 })),
-    ] {
-        let all =
-            Vec::from_iter(voters.chars().map(|sign| Voter { is_own: sign == 'o', is_alive: sign != '-' }));
-        assert_eq!(check_leave(&all, has_leader), expected, "{voters}");
-    }
-}
-
-#[test]
 fn datacenter_counts_as_removed_with_its_last_server() {
     let mut catalog = hosts();
     assert_eq!(end_invitations(&catalog, &Token::default(), "dc2"), Err(NeedsManagement));

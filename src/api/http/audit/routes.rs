@@ -70,6 +70,7 @@ const RULES: &[(&str, Recorded, &[Field])] = &[
     ("/v1/acl/logout", Writes, &[]),
     ("/v1/acl/policy", Writes, &[Response("policy", "ID"), NAME]),
     ("/v1/acl/policy/", Writes, &[Path("policy"), NAME]),
+    ("/v1/acl/removal/", Writes, &[Path("host")]),
     ("/v1/acl/role", Writes, &[Response("role", "ID"), NAME]),
     ("/v1/acl/role/", Writes, &[Path("role"), NAME]),
     ("/v1/acl/rotation", Writes, &[]),

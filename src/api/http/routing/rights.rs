@@ -15,9 +15,9 @@ use crate::http::{
     request::{Api, Call, Query, header::header_text},
     response::{HttpError, Outcome},
 };
-use lictor_admission::server::removal;
+use lictor_admission::server::removal::{Initiator, RemovalError, remove, revoked_token};
 use lictor_catalog::{
-    Authorization, Caller, Command, Denied, OwnedRight, Reply, Secret, Status, Token, TokenError,
+    Authorization, Caller, Command, Denied, OwnedRight, Reply, Secret, Status, Subscribe, Token, TokenError,
     acl::{Operation, Resource, Right},
     fold,
 };
@@ -320,24 +320,28 @@ impl Call {
     /// # Errors
     /// If the caller lacks a right. A transaction is rejected with [`Refusal::Txn`] instead.
     pub async fn propose(&self, command: Command) -> Result<Reply, HttpError> {
-        self.propose_guarded(command, false).await
-    }
-
-    /// Does the same. Unless `is_forced` or the parameter `force` is set, a removal must not end a quorum.
-    pub async fn propose_guarded(&self, command: Command, is_forced: bool) -> Result<Reply, HttpError> {
-        let mut _turn = None;
-        if removal::is_removal(&command)
-            && let Some(context) = self.api.agent.admission()
-        {
-            let prepared =
-                Box::pin(removal::prepare(&context, &command, is_forced || self.query.has("force"))).await;
-            _turn = prepared.map_err(|harm| HttpError::new(StatusCode::CONFLICT, harm.to_string()))?;
-        }
         let cluster = &self.api.cluster;
         let Some(authorization) = &self.authorization else {
             return Ok(cluster.require_server()?.propose_as_leader(command).await?);
         };
         Ok(cluster.require_server()?.propose_permitted(command, authorization).await?)
+    }
+
+    /// Works like [`Call::propose`]. A command that revokes the token of a host removes that host. Unless `is_forced`, that must not end a
+    /// quorum.
+    pub async fn propose_guarded(&self, command: Command, is_forced: bool) -> Result<Reply, HttpError> {
+        let server = self.api.cluster.require_server()?;
+        let is_removal = revoked_token(&server.raft().catalog(), &command).is_some();
+        let Some(context) = self.api.agent.admission().filter(|_| is_removal) else {
+            return self.propose(command).await;
+        };
+        self.check_command(&command)?;
+        Box::pin(remove(&context, server, command, Initiator::Operator { is_forced })).await.map_err(
+            |error| match error {
+                RemovalError::Write(error) => error.into(),
+                error => HttpError::new(StatusCode::CONFLICT, error.to_string()),
+            },
+        )
     }
 
     /// Returns whether the caller's token is valid only in this datacenter.

@@ -3,6 +3,7 @@
 use std::{fmt::Display, future::pending, time::Duration};
 
 use futures_util::FutureExt;
+use hyper::{Method, StatusCode};
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::time::sleep;
 
@@ -20,16 +21,27 @@ use lictor_io::problems::Code;
 pub trait Source {
     type Error: Display;
 
-    /// Sends a GET request, and decodes its response.
+    /// Sends a request, and decodes its response. An empty one counts as `null`.
+    fn send<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        parameters: &[(&'static str, &str)],
+        body: String,
+        time_limit: Duration,
+    ) -> impl Future<Output = Result<Fetched<T>, Self::Error>>;
+
+    /// Returns the status of an error. It is 500 if there was no response.
+    fn status(error: &Self::Error) -> StatusCode;
+
     fn get<T: DeserializeOwned>(
         &self,
         path: &'static str,
         parameters: &[(&'static str, &str)],
         time_limit: Duration,
-    ) -> impl Future<Output = Result<Fetched<T>, Self::Error>>;
-
-    /// Returns whether an error means that the agent or its server lacks the route.
-    fn is_unsupported(error: &Self::Error) -> bool;
+    ) -> impl Future<Output = Result<Fetched<T>, Self::Error>> {
+        self.send(Method::GET, path, parameters, String::new(), time_limit)
+    }
 }
 
 /// A decoded response.
@@ -191,7 +203,7 @@ fn problems_or_reason<S: Source>(
 ) -> Vec<Problem> {
     match result {
         Ok(problems) => problems.value,
-        Err(error) if S::is_unsupported(&error) => {
+        Err(error) if S::status(&error) == StatusCode::NOT_FOUND => {
             not_known(Code::Unsupported, owner, "an older version of lictor does not report it")
         }
         Err(error) => not_known(Code::Unknown, owner, &error.to_string()),

@@ -2,6 +2,7 @@
 
 mod acl;
 pub(crate) mod agent;
+mod caller_routes;
 pub(crate) mod decoders;
 mod discovery;
 mod dns;
@@ -11,6 +12,7 @@ pub mod fuzz;
 pub(crate) mod mesh;
 mod operator;
 mod overview;
+mod removal;
 mod status;
 pub(crate) mod store;
 mod unsupported;
@@ -45,6 +47,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
 /// Routes that only servers answer. Client agents forward them.
 pub static DATACENTER_ROUTES: &[&[Route]] = &[
     acl::ROUTES,
+    removal::ROUTES,
     mesh::agent_connect::ROUTES,
     discovery::catalog::ROUTES,
     mesh::connect_ca::ROUTES,

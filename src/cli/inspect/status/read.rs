@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 
 use crate::client::{Client, ClientError, Request};
@@ -46,19 +47,26 @@ impl From<ClientError> for ReadError {
 impl Source for Client {
     type Error = ClientError;
 
-    async fn get<T: DeserializeOwned>(
+    async fn send<T: DeserializeOwned>(
         &self,
-        path: &'static str,
+        method: Method,
+        path: &str,
         parameters: &[(&'static str, &str)],
+        body: String,
         time_limit: Duration,
     ) -> Result<Fetched<T>, ClientError> {
-        let request =
-            parameters.iter().fold(Request::get(path), |request, (name, value)| request.with(name, *value));
-        let response = Box::pin(self.ok(request.deadline(time_limit))).await?;
+        let request = Request::new(method, path.into()).body(body);
+        let request = parameters.iter().fold(request, |request, (name, value)| request.with(name, *value));
+        let mut response = Box::pin(self.ok(request.deadline(time_limit))).await?;
+        if response.body.is_empty() {
+            response.body = "null".into();
+        }
         Ok(Fetched { value: response.read()?, is_filtered: response.is_filtered })
     }
 
-    fn is_unsupported(error: &ClientError) -> bool {
-        matches!(error, ClientError::Status(404, _))
+    fn status(error: &ClientError) -> StatusCode {
+        let code =
+            if let ClientError::Status(code, _) = error { StatusCode::from_u16(*code).ok() } else { None };
+        code.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     }
 }

@@ -26,6 +26,7 @@ fn voters_task(shutdown: &CancellationToken) -> VotersTask {
         datacenter: "dc1".into(),
         rpc,
         pool: None,
+        poll: Default::default(),
         reports: Default::default(),
         expected: 1,
         health: Default::default(),

@@ -13,7 +13,7 @@ use crate::http::{
     response::{HttpError, Json, Outcome, Reply},
 };
 use lictor_admission::decide::{
-    remove::{end_host, end_hosts, end_invitations},
+    remove::{end_host, end_hosts, end_invitations, last_removed},
     services::{ChangeError, HostBody},
 };
 use lictor_catalog::{HostIdentity, HostWrite, fold_key};
@@ -28,7 +28,7 @@ pub async fn list(call: Call) -> Outcome {
         let member = members.get(&fold_key(&host.node));
         json.key("Node").text(&host.node);
         json.key("Datacenter").text(&host.datacenter);
-        json.key("Role").text(if host.is_server { "server" } else { "client" });
+        json.key("Role").text(role(host));
         json.key("Ephemeral").flag(host.is_ephemeral);
         json.key("Services").texts(&host.services);
         let stored = host.agent.as_ref().map_or("", |agent| &agent.version);
@@ -78,21 +78,24 @@ pub async fn handle(call: Call) -> Outcome {
 /// parameter `role`, the response for such a host is its role.
 async fn remove(call: &Call, datacenter: &str, node: &str) -> Outcome {
     let catalog = primary_catalog(call)?;
-    let Some(removal) = end_host(&catalog, authorization(call)?.token(), datacenter, node)? else {
-        return Ok(Reply::flag(false));
-    };
-    let is_server =
-        catalog.host_tokens(datacenter, node).filter_map(|it| it.host.as_ref()).any(|it| it.is_server);
-    write(call, removal).await?;
-    Ok(match call.query.has("role") {
-        true => Reply::json(|json| json.text(if is_server { "server" } else { "client" })),
-        false => Reply::flag(true),
+    if let Some(removal) = end_host(&catalog, authorization(call)?.token(), datacenter, node)? {
+        end(call, removal, call.query.has("force")).await?;
+    }
+    // An earlier request whose response was lost may have removed the host.
+    let current = catalog.host_tokens(datacenter, node).find_map(|token| token.host.as_deref());
+    let former = || last_removed(&catalog, datacenter, node).filter(|_| call.query.has("repeated"));
+    Ok(match current.or_else(former) {
+        Some(host) if call.query.has("role") => Reply::json(|json| json.text(role(host))),
+        host => Reply::flag(host.is_some()),
     })
 }
 
-/// Writes a part of the removal of a whole datacenter, which is meant to end its quorum.
-async fn end(call: &Call, write: HostWrite) -> Result<(), HttpError> {
-    let reply = call.propose_guarded(lictor_catalog::Command::Host(write.into()), true).await?;
+fn role(host: &HostIdentity) -> &'static str {
+    if host.is_server { "server" } else { "client" }
+}
+
+async fn end(call: &Call, write: HostWrite, is_forced: bool) -> Result<(), HttpError> {
+    let reply = call.propose_guarded(lictor_catalog::Command::Host(write.into()), is_forced).await?;
     reply.map(drop).map_err(|refusal| HttpError::bad(refusal.to_string()))
 }
 
@@ -105,8 +108,9 @@ async fn remove_datacenter(call: &Call, datacenter: &str) -> Outcome {
             "{datacenter} is the primary datacenter, so it cannot be removed"
         )));
     }
+    // This is meant to end the quorum of that datacenter.
     let write_all = |all: Vec<HostWrite>| {
-        stream::iter(all).map(Ok).try_for_each_concurrent(WRITES_MAX, |next| end(call, next))
+        stream::iter(all).map(Ok).try_for_each_concurrent(WRITES_MAX, |next| end(call, next, true))
     };
     let invitations = end_invitations(&*primary_catalog(call)?, authorization(call)?.token(), datacenter)?;
     write_all(invitations).await?;

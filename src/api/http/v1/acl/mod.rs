@@ -114,7 +114,7 @@ pub const AGENT_ROUTES: &[Route] =
 const ONE: &[&str] = &["GET", "PUT", "DELETE"];
 
 /// Adds the settings that all routes for access control have.
-const fn of_acls<const N: usize>(mut routes: [Route; N]) -> [Route; N] {
+pub(super) const fn of_acls<const N: usize>(mut routes: [Route; N]) -> [Route; N] {
     let mut at = 0;
     while at < N {
         routes[at] = routes[at].rejects(Enterprise::None).needs_acls();

@@ -42,7 +42,8 @@ pub async fn read(
 /// Writes a command if the caller has the right `acl:write`.
 pub async fn write(call: &Call, write: AclWrite) -> Result<Answer, HttpError> {
     authorization(call)?;
-    Ok(call.propose(Command::Acl(write)).await?.map_err(refused)?.answer)
+    let reply = call.propose_guarded(Command::Acl(write), call.query.has("force")).await?;
+    Ok(reply.map_err(refused)?.answer)
 }
 
 /// Checks that clients can log in here. A datacenter without tokens cannot create any.
