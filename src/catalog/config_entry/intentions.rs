@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::{
     ConfigEntry, EntryBody, EntryKind,
     fields::{DefaultOnly, Omit, fields},
+    router::HeaderCondition,
 };
 use crate::{Catalog, Text, syntax::decode::Unsupported};
 
@@ -66,16 +67,6 @@ fields! {
         path_regex: Text,
         header: Vec<HeaderCondition>,
         methods: Vec<String>,
-    }
-
-    pub struct HeaderCondition {
-        name: Text,
-        present: bool,
-        exact: Text,
-        prefix: Text,
-        suffix: Text,
-        regex: Text,
-        invert: bool,
     }
 }
 

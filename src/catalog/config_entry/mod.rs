@@ -46,14 +46,14 @@ pub use dns_rules::{DnsRoute, DnsSplit, DnsTarget, describe};
 pub use fields::{HeaderChanges, Span, is_header_name};
 pub(crate) use intentions::ServiceIntentions;
 pub use intentions::{
-    Action, HeaderCondition, Intention, IntentionList, IntentionSource, IntentionWrite, Permission,
-    RequestMatch, SourceChange, WILDCARD, check_intention_name,
+    Action, Intention, IntentionList, IntentionSource, IntentionWrite, Permission, RequestMatch,
+    SourceChange, WILDCARD, check_intention_name,
 };
 pub use mesh::Mesh;
 pub(crate) use resolver::Resolver;
 pub use resolver::{HashPolicy, LoadBalancer};
 pub(crate) use router::Router;
-pub use router::{HttpMatch, Route, RouteDestination};
+pub use router::{HeaderCondition, HttpMatch, Route, RouteDestination};
 pub(crate) use splitter::Splitter;
 pub(crate) use tables::IntentionsEntry;
 pub use write::{EntryChange, EntryWrite};

@@ -17,12 +17,13 @@ fields! {
         path_exact: Text,
         path_prefix: Text,
         path_regex: Text,
-        header: Vec<HeaderMatch>,
+        header: Vec<HeaderCondition>,
         query_param: Vec<ParameterMatch>,
         methods: Vec<Text>,
     }
 
-    pub struct HeaderMatch {
+    /// A condition for one header of a request, in a route or in an intention.
+    pub struct HeaderCondition {
         name: Text,
         present: bool,
         exact: Text,
@@ -52,7 +53,8 @@ fields! {
     }
 }
 
-const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"];
+pub(super) const METHODS: [&str; 9] =
+    ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"];
 const RETRY_CONDITIONS: [&str; 12] = [
     "5xx",
     "gateway-error",
@@ -120,7 +122,7 @@ impl HttpMatch {
             return Err("should only contain at most one of PathExact, PathPrefix, or PathRegex".into());
         }
         check_regex("PathRegex", &self.path_regex)?;
-        for (at, HeaderMatch { name, present, exact, prefix, suffix, regex, .. }) in
+        for (at, HeaderCondition { name, present, exact, prefix, suffix, regex, .. }) in
             self.header.iter().enumerate()
         {
             if name.is_empty() || count_set(*present, &[exact, prefix, suffix, regex]) != 1 {
@@ -173,7 +175,7 @@ impl RouteDestination {
 }
 
 /// Returns how many of a flag and some texts are set.
-fn count_set(flag: bool, texts: &[&Text]) -> usize {
+pub(super) fn count_set(flag: bool, texts: &[&Text]) -> usize {
     usize::from(flag) + texts.iter().filter(|text| !text.is_empty()).count()
 }
 

@@ -4,11 +4,13 @@ use ahash::AHashSet;
 use chrono::DateTime;
 use uuid::Uuid;
 
-use super::{
-    Action, HeaderCondition, IntentionSource, Permission, RequestMatch, SOURCE_TYPE, ServiceIntentions,
-    WILDCARD,
+use super::{Action, IntentionSource, Permission, RequestMatch, SOURCE_TYPE, ServiceIntentions, WILDCARD};
+use crate::{
+    check_meta,
+    config_entry::router::{HeaderCondition, METHODS, count_set},
+    msgpack,
+    pattern::Budget,
 };
-use crate::{Text, check_meta, msgpack, pattern::Budget};
 
 /// Maximum number of sources of one destination. Further ones are rejected.
 const SOURCES_MAX: usize = 16_384;
@@ -18,7 +20,6 @@ const SOURCES_BYTES_MAX: usize = 2 << 20;
 const NAME_BYTES_MAX: usize = 256;
 /// Maximum length of a description. Longer ones are rejected.
 const DESCRIPTION_BYTES_MAX: usize = 512;
-const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"];
 
 impl ServiceIntentions {
     /// Checks the entry for `destination`, computes the precedences, and sorts the sources.
@@ -138,7 +139,7 @@ fn check_request_match(http: &RequestMatch) -> Result<(), String> {
             return Err(format!("HTTP.{key} doesn't start with '/': {path:?}"));
         }
     }
-    if count_set(&[&http.path_exact, &http.path_prefix, &http.path_regex]) > 1 {
+    if count_set(false, &[&http.path_exact, &http.path_prefix, &http.path_regex]) > 1 {
         return Err("HTTP should only contain at most one of PathExact, PathPrefix, or PathRegex".into());
     }
     check_regex("HTTP.PathRegex", &http.path_regex)?;
@@ -160,8 +161,7 @@ fn check_header(header: &HeaderCondition) -> Result<(), String> {
     if header.name.is_empty() {
         return Err("missing required Name field".into());
     }
-    let texts = count_set(&[&header.exact, &header.prefix, &header.suffix, &header.regex]);
-    if texts + usize::from(header.present) != 1 {
+    if count_set(header.present, &[&header.exact, &header.prefix, &header.suffix, &header.regex]) != 1 {
         return Err("should only contain one of Present, Exact, Prefix, Suffix, or Regex".into());
     }
     check_regex("Regex", &header.regex)
@@ -170,8 +170,4 @@ fn check_header(header: &HeaderCondition) -> Result<(), String> {
 /// Checks the syntax of an expression. It is not compiled, so each one has a budget of its own.
 fn check_regex(key: &str, pattern: &str) -> Result<(), String> {
     Budget::default().spend(pattern).map_err(|error| format!("{key} is not a valid expression: {error}"))
-}
-
-fn count_set(texts: &[&Text]) -> usize {
-    texts.iter().filter(|text| !text.is_empty()).count()
 }
