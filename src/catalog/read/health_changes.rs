@@ -162,8 +162,8 @@ impl CatalogHealth {
             [Owner::of_node(entry)].into_iter().chain(entry.instances().map(|it| Owner::of_instance(it)))
         });
         owners.flat_map(|owner| {
-            owner.checks.iter().filter(|check| level(check) != Level::Passing).map(move |check| {
-                let status = [Some(Level::Passing), Some(level(check))];
+            owner.checks.iter().filter(|check| Level::of(check) != Level::Passing).map(move |check| {
+                let status = [Some(Level::Passing), Some(Level::of(check))];
                 owner.check_change(check, status, [Some(Level::Passing), Some(owner.health())])
             })
         })
@@ -175,7 +175,7 @@ impl CatalogHealth {
         let owner = owner.filter(|owner| owner.service() == failure.service);
         let check = owner.and_then(|owner| owner.find(&failure.check));
         HealthChange {
-            status: [failure.status[1], check.map(|check| level(check))],
+            status: [failure.status[1], check.map(|check| Level::of(check))],
             health: [failure.health[1], owner.map(Owner::health)],
             cause: check.map_or(ChangeCause::Removal, |check| cause_of(check)),
             output: Text::default(),
@@ -202,6 +202,15 @@ impl HealthChange {
 }
 
 impl Level {
+    /// Returns the level of a check. An unknown status counts as a warning.
+    pub fn of(check: &Check) -> Level {
+        match check.status.health() {
+            Health::Passing => Level::Passing,
+            Health::Warning | Health::Unknown => Level::Warning,
+            Health::Critical => Level::Critical,
+        }
+    }
+
     pub fn as_str(self) -> &'static str {
         match self {
             Level::Passing => "passing",
@@ -225,7 +234,7 @@ impl<'a> Owner<'a> {
     }
 
     fn health(self) -> Level {
-        self.checks.iter().map(|check| level(check)).max().unwrap_or_default()
+        self.checks.iter().map(|check| Level::of(check)).max().unwrap_or_default()
     }
 
     fn find(self, id: &str) -> Option<&'a Arc<Check>> {
@@ -271,28 +280,20 @@ fn compare_owners(before: Option<Owner>, after: Option<Owner>, changes: &mut Vec
         changes.push(owner.change(ChangeCause::Registration, health));
     }
     for check in after.iter().flat_map(|after| after.checks) {
-        let former = before.and_then(|before| before.find(&check.id)).map(|former| level(former));
-        if former.unwrap_or_default() != level(check) {
-            changes.push(owner.check_change(check, [former, Some(level(check))], health));
+        let former = before.and_then(|before| before.find(&check.id)).map(|former| Level::of(former));
+        if former.unwrap_or_default() != Level::of(check) {
+            changes.push(owner.check_change(check, [former, Some(Level::of(check))], health));
         }
     }
     for check in before.iter().flat_map(|before| before.checks) {
-        if level(check) != Level::Passing && after.and_then(|after| after.find(&check.id)).is_none() {
-            changes.push(owner.check_change(check, [Some(level(check)), None], health));
+        if Level::of(check) != Level::Passing && after.and_then(|after| after.find(&check.id)).is_none() {
+            changes.push(owner.check_change(check, [Some(Level::of(check)), None], health));
         }
     }
     let [former_tags, tags] = [before, after].map(|owner| Some(&owner?.instance?.service.tags));
     if after.is_none() || before.is_some() && former_tags != tags {
         let cause = if after.is_none() { ChangeCause::Removal } else { ChangeCause::Registration };
         changes.push(HealthChange { former_tags: former_tags.cloned(), ..owner.change(cause, health) });
-    }
-}
-
-fn level(check: &Check) -> Level {
-    match check.status.health() {
-        Health::Passing => Level::Passing,
-        Health::Warning | Health::Unknown => Level::Warning,
-        Health::Critical => Level::Critical,
     }
 }
 

@@ -9,7 +9,7 @@ use crate::http::{
         Outage, Period, Position, Reading, Time,
     },
 };
-use lictor_catalog::{Access, Check, Health, Instance, Level, fold};
+use lictor_catalog::{Access, Check, Instance, Level, fold};
 
 pub struct LatestHistory(pub Vec<Arc<AgentEvent>>);
 
@@ -23,7 +23,7 @@ impl HealthHistory for LatestHistory {
         let service = fold(query.services.first().map_or("", String::as_str));
         let outage = |check: &Arc<Check>| Outage {
             from: self.last_time(),
-            status: level(check),
+            status: Level::of(check),
             check: check.id.clone(),
             name: check.name_or_id().clone(),
             is_approximate: true,
@@ -55,7 +55,7 @@ impl HealthHistory for LatestHistory {
                 service: instance.service.name.clone(),
                 instance: instance.service.id.clone(),
                 check: check.id.clone(),
-                status: level(check),
+                status: Level::of(check),
                 since: self.last_time(),
                 is_approximate: true,
                 flaps: 0,
@@ -76,15 +76,7 @@ fn time(event: &AgentEvent) -> Time {
 }
 
 fn failing(instance: &Instance) -> impl Iterator<Item = &Arc<Check>> {
-    instance.all_checks().filter(|check| level(check) != Level::Passing)
-}
-
-fn level(check: &Check) -> Level {
-    match check.status.health() {
-        Health::Passing => Level::Passing,
-        Health::Warning | Health::Unknown => Level::Warning,
-        Health::Critical => Level::Critical,
-    }
+    instance.all_checks().filter(|check| Level::of(check) != Level::Passing)
 }
 
 fn events(query: &HistoryQuery, all: &[Arc<AgentEvent>]) -> EventList {
