@@ -6,7 +6,6 @@
 
 use chrono::{DateTime, SecondsFormat};
 use hyper::StatusCode;
-use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::http::{
@@ -93,7 +92,7 @@ async fn roots(call: Call) -> Outcome {
     call.require_mesh()?;
     let wait = call.mesh_wait()?;
     let snapshot = call.api.mesh.read(call.subject(Kind::Roots), &call.caller.token, wait).await?;
-    Ok(with_headers(json(snapshot.value.roots().ok_or_else(MeshError::unexpected)?)?, &snapshot))
+    Ok(with_headers(Reply::serialized(snapshot.value.roots().ok_or_else(MeshError::unexpected)?)?, &snapshot))
 }
 
 async fn leaf(call: Call) -> Outcome {
@@ -127,7 +126,8 @@ async fn intentions(call: Call) -> Outcome {
     let (wait, subject) =
         (call.mesh_wait()?, Subject::new(Kind::Intentions, call.name("Missing service name")?));
     let snapshot = call.api.mesh.read(subject, &call.caller.token, wait).await?;
-    Ok(with_headers(json(snapshot.value.intentions().ok_or_else(MeshError::unexpected)?)?, &snapshot))
+    let intentions = snapshot.value.intentions().ok_or_else(MeshError::unexpected)?;
+    Ok(with_headers(Reply::serialized(intentions)?, &snapshot))
 }
 
 async fn upstream(call: Call) -> Outcome {
@@ -144,7 +144,8 @@ async fn upstream(call: Call) -> Outcome {
         }
     };
     let (upstream, index) = call.api.mesh.upstream(call.subject(kind), &call.caller.token, wait).await?;
-    Ok(json(&upstream)?.with_number("x-consul-index", index).with_contact(call.api.cluster.contact()))
+    let reply = Reply::serialized(&upstream)?;
+    Ok(reply.with_number("x-consul-index", index).with_contact(call.api.cluster.contact()))
 }
 
 /// Decides whether the owner of a certificate may connect to a service. Only the first request with a token for this
@@ -209,11 +210,6 @@ async fn update(call: Call) -> Outcome {
     let update = mesh::serve(&api.cluster, rights, &subject, (known, deadline), &api.stop).await?;
     let body = update.encode().map_err(HttpError::failed)?;
     Ok(Reply::new(StatusCode::OK, Body::File(body, "application/msgpack")))
-}
-
-pub(super) fn json(value: &impl Serialize) -> Outcome {
-    let body = serde_json::to_vec(value).map_err(|error| HttpError::failed(error.to_string()))?;
-    Ok(Reply::new(StatusCode::OK, Body::Json(body)))
 }
 
 /// Adds the index, and says how long no server has sent changes.

@@ -1,7 +1,6 @@
 //! `/v1/connect/ca`: the roots and the settings of the certificate authority of the service mesh.
 
 use hyper::StatusCode;
-use serde::Serialize;
 
 use crate::http::{
     request::{Call, Scope},
@@ -67,7 +66,7 @@ async fn roots(call: Call) -> Outcome {
     }
     call.read_plain(Scope::Table(Table::CaRoots), |view| {
         let roots = view.unfiltered().ca_roots().ok_or_else(|| HttpError::from(server.missing_authority()));
-        roots.and_then(json).unwrap_or_else(Reply::from)
+        roots.and_then(Reply::serialized).unwrap_or_else(Reply::from)
     })
     .await
 }
@@ -183,10 +182,5 @@ async fn export(call: Call) -> Outcome {
 async fn intermediate(call: Call) -> Outcome {
     call.require_mesh()?;
     let body = serde_json::from_slice(&call.body).map_err(|error| Malformed::Other(error.to_string()))?;
-    json(&call.api.cluster.require_server()?.sign_intermediate(body).await?)
-}
-
-fn json(value: &impl Serialize) -> Outcome {
-    let body = serde_json::to_vec(value).map_err(|error| HttpError::failed(error.to_string()))?;
-    Ok(Reply::new(StatusCode::OK, Body::Json(body)))
+    Reply::serialized(&call.api.cluster.require_server()?.sign_intermediate(body).await?)
 }

@@ -8,10 +8,9 @@ use hyper::StatusCode;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::agent_connect::json;
 use crate::http::{
     request::Call,
-    response::Outcome,
+    response::{Outcome, Reply},
     routing::{AnsweredBy, FILTERED, Requirement::Objects, Route},
 };
 use lictor_catalog::{Access, fold};
@@ -61,7 +60,7 @@ async fn proxies(call: Call) -> Outcome {
         }
     }
     ProxyStatus::merge(&mut proxies);
-    let reply = json(&json!({"Proxies": proxies, "Errors": errors}))?;
+    let reply = Reply::serialized(&json!({"Proxies": proxies, "Errors": errors}))?;
     // If this agent has left out a proxy, the response gets the header anyway.
     let has_header = call.authorization.as_ref().is_some_and(|authorization| authorization.is_filtered());
     Ok(if is_filtered && !has_header { reply.with_static(FILTERED, "true") } else { reply })
@@ -72,7 +71,7 @@ async fn of_catalog(call: Call) -> Outcome {
     let mut proxies = call.api.xds.statuses(&call.current_catalog()?, Selection::OfCatalog);
     add_misspelled_upstreams(&call, &mut proxies);
     ProxyStatus::merge(&mut proxies);
-    json(&proxies)
+    Reply::serialized(&proxies)
 }
 
 /// Marks the built-in proxies as stale if no server confirms what this agent gives them. They all follow the roots.

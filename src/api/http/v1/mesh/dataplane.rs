@@ -1,13 +1,12 @@
 //! The route at which an agent reads what a proxy needs for its start. The gRPC service for dataplanes uses it.
 
-use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use uuid::Uuid;
 
 use crate::http::{
     request::Call,
-    response::{Body, HttpError, Outcome, Reply, central_config::with_defaults},
+    response::{HttpError, Outcome, Reply, central_config::with_defaults},
     routing::{Requirement::Objects, Route},
 };
 use lictor_catalog::{
@@ -62,6 +61,5 @@ async fn bootstrap(call: Call) -> Outcome {
         node_id: entry.node().id,
         config: settings.config.0.as_object().cloned().unwrap_or_default(),
     };
-    let body = serde_json::to_vec(&found).map_err(|error| HttpError::failed(error.to_string()))?;
-    Ok(Reply::new(StatusCode::OK, Body::Json(body)))
+    Reply::serialized(&found)
 }
