@@ -334,6 +334,11 @@ impl HttpError {
     pub fn failed(text: impl Into<String>) -> HttpError {
         HttpError::new(StatusCode::INTERNAL_SERVER_ERROR, text)
     }
+
+    /// Returns Consul's error for a write that the catalog has refused.
+    pub fn not_applied(reason: impl std::fmt::Display) -> HttpError {
+        HttpError::failed(format!("raft apply failed: {reason}"))
+    }
 }
 
 impl From<HttpError> for Reply {

@@ -164,7 +164,9 @@ async fn store(call: &Call, query: Query, write: fn(Box<Query>) -> QueryWrite) -
 }
 
 fn check_template(query: &Query) -> Result<(), HttpError> {
-    query.check_template().map_err(|fault| raft_error(format!("failed compiling template: {fault}")))
+    query
+        .check_template()
+        .map_err(|fault| HttpError::not_applied(format!("failed compiling template: {fault}")))
 }
 
 /// Checks the token with which a query will run.
@@ -200,12 +202,8 @@ async fn propose(call: &Call, write: QueryWrite) -> Result<(), HttpError> {
     match call.propose(Command::Query(write)).await? {
         Ok(_) => Ok(()),
         Err(Refusal::NoQuery(id)) => Err(Refusal::NoQuery(id).into()),
-        Err(refusal) => Err(raft_error(refusal)),
+        Err(refusal) => Err(HttpError::not_applied(refusal)),
     }
-}
-
-fn raft_error(reason: impl std::fmt::Display) -> HttpError {
-    HttpError::failed(format!("raft apply failed: {reason}"))
 }
 
 fn parse_id(text: &str) -> Result<Uuid, String> {
@@ -310,7 +308,7 @@ fn validate(body: QueryBody, id: Uuid) -> Result<Query, HttpError> {
         nearest.try_into().map_err(|_| invalid(format!("Bad NearestN '{nearest}', must be >= 0")))?;
     query.ttl_secs = ttl_secs(&query.ttl).map_err(invalid)?;
     if !session.is_empty() {
-        let unknown = |_| raft_error(Refusal::NoSession(session.as_str().into()));
+        let unknown = |_| HttpError::not_applied(Refusal::NoSession(session.as_str().into()));
         query.session = Some(Uuid::try_parse(&session).map_err(unknown)?);
     }
     Ok(query)

@@ -118,7 +118,7 @@ async fn put(call: Call) -> Outcome {
     let verb = if let Some(index) = number(&call, "cas")? {
         KvVerb::Cas(index)
     } else if let Some(session) = holder("acquire") {
-        let id = session.parse().map_err(|_| raft_error(Refusal::NoSession(session.into())));
+        let id = session.parse().map_err(|_| HttpError::not_applied(Refusal::NoSession(session.into())));
         KvVerb::Lock(if session.is_empty() { return Err(no_session()) } else { id? })
     } else if let Some(session) = holder("release") {
         match session.parse() {
@@ -145,16 +145,12 @@ async fn delete(call: Call) -> Outcome {
 }
 
 async fn propose(call: &Call, write: KvWrite) -> Outcome {
-    let applied = call.propose(Command::Kv(write)).await?.map_err(raft_error)?;
+    let applied = call.propose(Command::Kv(write)).await?.map_err(HttpError::not_applied)?;
     Ok(Reply::flag(applied.answer == Answer::Done))
 }
 
-fn raft_error(refusal: Refusal) -> HttpError {
-    HttpError::failed(format!("raft apply failed: {refusal}"))
-}
-
 fn no_session() -> HttpError {
-    HttpError::failed("raft apply failed: missing session")
+    HttpError::not_applied("missing session")
 }
 
 /// Returns an error if more than one of these parameters is present.
