@@ -14,6 +14,7 @@ use crate::{
     flags::is_set,
     output::{Progress, print, print_exact, reformat},
 };
+use lictor_api::http::clean_path;
 use lictor_io::plain_text;
 
 #[derive(Args)]
@@ -112,15 +113,7 @@ fn parse(data: Vec<u8>) -> Result<Vec<ExportedKey>, String> {
 
 /// Returns the key to which agents redirect a path with this key. A final slash remains.
 fn clean(key: &str) -> String {
-    let mut segments = Vec::new();
-    for segment in key.split('/') {
-        match segment {
-            "" | "." => {}
-            ".." => drop(segments.pop()),
-            segment => segments.push(segment),
-        }
-    }
-    segments.join("/") + if key.ends_with('/') && !segments.is_empty() { "/" } else { "" }
+    clean_path(&format!("/{key}")).trim_start_matches('/').into()
 }
 
 /// Returns the request that writes a key. It is a transaction if no path can name the key.
