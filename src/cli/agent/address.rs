@@ -36,13 +36,12 @@ const INTERNET: [IpAddr; 2] =
 
 impl AddressWatch {
     pub fn new(config: &Config, data_dir: &Path) -> AddressWatch {
-        // The choice is made again if its file is damaged.
-        let stored = atomic_file::read(&data_dir.join(ADDRESS_FILE)).ok().flatten();
         AddressWatch {
             source: config.address_source.clone(),
             servers: config.agent.pool.joining.addresses.iter().filter_map(|join| join.ip()).collect(),
             data_dir: data_dir.into(),
-            choice: stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()),
+            // The choice is made again if its file is damaged.
+            choice: atomic_file::read_json(&data_dir.join(ADDRESS_FILE)).ok().flatten(),
             lost: None,
         }
     }
@@ -119,8 +118,7 @@ pub fn network(servers: &[IpAddr]) -> Network {
 }
 
 pub fn store(choice: &Choice, data_dir: &Path) -> Result<(), String> {
-    let bytes = serde_json::to_vec(choice).map_err(|error| error.to_string())?;
-    atomic_file::write(&data_dir.join(ADDRESS_FILE), &bytes)
+    atomic_file::write_json(&data_dir.join(ADDRESS_FILE), choice)
 }
 
 /// Describes the addresses of this host for a message.

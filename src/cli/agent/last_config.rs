@@ -60,8 +60,7 @@ impl StartConfig {
     }
 
     fn of_copy(flags: &Flags) -> Option<StartConfig> {
-        let bytes = atomic_file::read(&path_of_copy(flags)?).ok()??;
-        let Stored::V1 { paths, files } = serde_json::from_slice(&bytes).ok()?;
+        let Stored::V1 { paths, files } = atomic_file::read_json(&path_of_copy(flags)?).ok()??;
         let texts = (paths == flags.paths).then(|| FileTexts(files.into()))?;
         StartConfig::new(load_from(flags, Some(texts)).ok()?, true).ok()
     }
