@@ -43,8 +43,7 @@ impl OwnDatacenter {
 
     async fn save(&self, affiliation: Affiliation) {
         let Some(file) = self.file.clone() else { return };
-        let bytes = serde_json::to_vec(&affiliation).expect("IDs can be encoded");
-        if let Ok(Err(error)) = spawn_blocking(move || atomic_file::write(&file, &bytes)).await {
+        if let Ok(Err(error)) = spawn_blocking(move || atomic_file::write_json(&file, &affiliation)).await {
             tracing::warn!(error, "failed to store the ID of the datacenter");
         }
     }
@@ -57,8 +56,7 @@ pub fn stored_datacenter_id(folder: &Path) -> Option<Uuid> {
 
 /// A file that cannot be used counts as missing, because the servers have the ID.
 fn load(folder: &Path) -> Affiliation {
-    let bytes = atomic_file::read(&folder.join(FILE)).ok().flatten();
-    bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    atomic_file::read_json(&folder.join(FILE)).ok().flatten().unwrap_or_default()
 }
 
 /// Updates the list of other servers whenever the members change.

@@ -52,8 +52,7 @@ impl SavedTokens {
         };
         let by_name: BTreeMap<&str, &str> =
             secrets.iter().map(|(purpose, secret)| (purpose.name(), &*secret.0)).collect();
-        let json = serde_json::to_vec(&by_name).map_err(|error| error.to_string())?;
-        atomic_file::write(path, &json)?;
+        atomic_file::write_json(path, &by_name)?;
         self.secrets = secrets;
         Ok(())
     }
