@@ -164,9 +164,6 @@ impl JoinAddress {
 }
 
 async fn lookup(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
-    if let Ok(address) = host.parse::<IpAddr>() {
-        return Ok(vec![(address, port).into()]);
-    }
     let found = tokio::time::timeout(RESOLVE_TIMEOUT, net::lookup(host, port)).await;
     let found = found.map_err(|_| format!("lookup {host}: the resolver did not respond in time"))?;
     found.map_err(|error| format!("lookup {host}: {error}"))
