@@ -1,7 +1,6 @@
 //! Settings of scheduled backups.
 
 use std::{
-    fmt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -28,13 +27,18 @@ pub struct Upload {
 }
 
 /// Syntax of another program in `directory`, which the agent takes as part of a local path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+///
+/// The message omits the value of `directory`, because a URL can contain a password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DirectoryMistake {
     /// Such as `s3://bucket/x`, `remote:x` or `user@host:/x`.
+    #[error("it looks like a remote address, but names a local directory")]
     Remote,
     /// Such as `~/x` or `~lictor/x`.
+    #[error("its ~ is not expanded, so it names a local directory with that character")]
     Home,
     /// Such as `$HOME/x`, `/mnt/${HOST}`, `/mnt/$(hostname)` or systemd's `%h/x`.
+    #[error("its variable is not expanded, so it names a local directory with those characters")]
     Variable,
 }
 
@@ -55,20 +59,5 @@ impl DirectoryMistake {
         } else {
             None
         }
-    }
-}
-
-/// The message omits the value of `directory`, because a URL can contain a password.
-impl fmt::Display for DirectoryMistake {
-    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
-        formatter.write_str(match self {
-            DirectoryMistake::Remote => "it looks like a remote address, but names a local directory",
-            DirectoryMistake::Home => {
-                "its ~ is not expanded, so it names a local directory with that character"
-            }
-            DirectoryMistake::Variable => {
-                "its variable is not expanded, so it names a local directory with those characters"
-            }
-        })
     }
 }
