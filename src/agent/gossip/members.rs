@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use lictor_admission::host::Keeper;
 use lictor_api::http;
+use lictor_catalog::syntax::error_list;
 use lictor_cluster::join::{JoinAddress, failure};
 use lictor_gossip::{Kind, Member, Pool, Status};
 
@@ -23,7 +24,7 @@ pub async fn join(
         Ok(address) => address.resolve(own.port()).await.map_err(fault),
         Err(reason) => Err(fault(reason.to_string())),
     };
-    let mut addresses = addresses.map_err(|faults| failed_to_join(&faults))?;
+    let mut addresses = addresses.map_err(|faults| error_list(&faults))?;
     // The name may resolve to the addresses of all agents. Ignore the own one.
     addresses.retain(|address| *address != own);
     if addresses.is_empty() {
@@ -39,7 +40,7 @@ pub async fn join(
         return Ok(());
     }
     let faults = outcomes.into_iter().filter_map(failure);
-    Err(failed_to_join(&faults.collect::<Vec<_>>()))
+    Err(error_list(&faults.collect::<Vec<_>>()))
 }
 
 /// Marks a failed member as left, as `/v1/agent/force-leave` does.
@@ -63,12 +64,6 @@ pub fn status_counts(pool: &Pool) -> BTreeMap<Status, usize> {
     let members = pool.members();
     members.borrow().values().for_each(|member| *status_counts.entry(member.status).or_default() += 1);
     status_counts
-}
-
-fn failed_to_join(faults: &[String]) -> String {
-    let head = if faults.len() == 1 { "1 error".to_string() } else { format!("{} errors", faults.len()) };
-    let lines: String = faults.iter().map(|fault| format!("\n\t* {fault}")).collect();
-    format!("{head} occurred:{lines}\n\n")
 }
 
 pub fn http_member(member: &Member) -> http::Member {

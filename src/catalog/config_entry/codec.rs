@@ -5,16 +5,13 @@ use std::{cell::RefCell, collections::BTreeMap};
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
 
-use super::{
-    ConfigEntry, EntryBody, EntryKind, GLOBAL, KindError,
-    fields::{DefaultOnly, error_list},
-};
+use super::{ConfigEntry, EntryBody, EntryKind, GLOBAL, KindError, fields::DefaultOnly};
 use crate::{
     Text,
     syntax::{
         Diagnostic, Kind, SourceLocation, Value,
         decode::{Decoder, Ignored, Malformed, Source, keys},
-        hcl, json,
+        error_list, hcl, json,
     },
 };
 

@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::fields::{DefaultOnly, Nanos, check_name, error_list, fields};
+use super::fields::{DefaultOnly, Nanos, check_name, fields};
 use crate::{
     Text, fold,
-    syntax::decode::{Settings, Unsupported},
+    syntax::{
+        decode::{Settings, Unsupported},
+        error_list,
+    },
 };
 
 fields! {

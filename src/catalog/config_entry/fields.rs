@@ -192,12 +192,6 @@ impl<'de> Deserialize<'de> for DefaultOnly {
     }
 }
 
-/// Formats one or more errors as Consul does.
-pub(crate) fn error_list(errors: &[String]) -> String {
-    let count = if errors.len() == 1 { "1 error".into() } else { format!("{} errors", errors.len()) };
-    format!("{count} occurred:\n{}\n", errors.iter().map(|text| format!("\t* {text}\n")).collect::<String>())
-}
-
 /// Maximum length of the name of an entry, or of a service or datacenter in it. Longer ones are rejected.
 const NAME_BYTES_MAX: usize = 512;
 

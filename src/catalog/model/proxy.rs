@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::record::Service;
 use crate::{
     Text,
-    syntax::decode::{Ignored, Malformed, Settings, from_body, keys},
+    syntax::{
+        decode::{Ignored, Malformed, Settings, from_body, keys},
+        error_list,
+    },
 };
 
 /// The `Proxy` object of a service.
@@ -22,7 +25,7 @@ pub struct Proxy {
 
 /// Mesh settings that are invalid or contradict each other. The texts equal Consul's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{} occurred:\n{}\n", count(.0.len()), .0.iter().map(|text| format!("\t* {text}\n")).collect::<String>())]
+#[error("{}", error_list(.0))]
 pub struct InvalidMesh(Vec<String>);
 
 keys! {
@@ -203,8 +206,4 @@ fn check_upstreams(upstreams: Vec<Upstream>) -> Vec<String> {
         }
     }
     faults
-}
-
-fn count(faults: usize) -> String {
-    if faults == 1 { "1 error".into() } else { format!("{faults} errors") }
 }

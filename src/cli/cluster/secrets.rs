@@ -10,6 +10,7 @@ use crate::{
     output::value_text,
 };
 use lictor_admission::server::Overview;
+use lictor_catalog::syntax::first_names;
 
 /// The primary datacenter, which has the secrets.
 pub struct Secrets {
@@ -74,9 +75,5 @@ pub async fn awaited(client: &Client, secrets: &Secrets) -> String {
 
 /// Returns the first names as a text.
 pub fn list(names: &[String]) -> String {
-    match names.split_at_checked(NAMES_MAX) {
-        _ if names.is_empty() => "the leader".into(),
-        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
-        _ => names.join(", "),
-    }
+    if names.is_empty() { "the leader".into() } else { first_names(names, NAMES_MAX) }
 }

@@ -12,6 +12,7 @@ use crate::{
     failure::{Failure, Outcome},
     output::{count, print_error, report},
 };
+use lictor_catalog::syntax::first_names;
 use lictor_consul::import::plan::{KeptCounts, NodeChange, Plan};
 
 pub struct Progress {
@@ -128,9 +129,7 @@ impl Progress {
                 written.map(|id| format!("{id} on {}", change.node))
             });
             let all: Vec<String> = all.collect();
-            let more = all.len().saturating_sub(NAMES_MAX);
-            let shown = all[..all.len() - more].join(", ");
-            if more > 0 { format!("{shown} and {more} more") } else { shown }
+            first_names(&all, NAMES_MAX)
         };
         let (added, removed) = (names(|change| &change.added), names(|change| &change.removed));
         let lines =

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{member::Member, problem::Problem};
+use lictor_catalog::syntax::first_names;
 use lictor_io::problems::Code;
 
 /// Maximum number of versions that a note names. It counts the others.
@@ -180,9 +181,7 @@ fn numbers(version: &str) -> Vec<u64> {
 fn describe(groups: &[Group]) -> String {
     let mut parts = Vec::new();
     for Group { version, names } in groups.iter().take(VERSIONS_MAX) {
-        let (named, others) = names.split_at(names.len().min(NAMES_MAX));
-        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        parts.push(format!("{version} on {}{more}", named.join(", ")));
+        parts.push(format!("{version} on {}", first_names(names, NAMES_MAX)));
     }
     if groups.len() > VERSIONS_MAX {
         parts.push(format!("and {} more", groups.len() - VERSIONS_MAX));

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::http::{request::Call, v1::operator::problems::first_names};
-use lictor_catalog::fold;
+use crate::http::{request::Call, v1::operator::problems::NAMES_SHOWN};
+use lictor_catalog::{fold, syntax::first_names};
 use lictor_dns::Explanation;
 use lictor_io::systemd::{SANDBOX, SANDBOX_TAG};
 
@@ -32,7 +32,7 @@ pub(super) fn add_note(call: &Call, explanation: &mut Explanation) {
         scripts.extend(checks.map(|check| format!("{} on {}", check.id, check.node)));
     }
     if !scripts.is_empty() {
-        let names = first_names(&Vec::from_iter(scripts));
+        let names = first_names(&Vec::from_iter(scripts), NAMES_SHOWN);
         explanation.notes.push(format!("{NOTE}{names}) run in {SANDBOX}"));
     }
 }

@@ -15,7 +15,7 @@ use crate::http::{
         Route,
     },
 };
-use lictor_catalog::{Text, acl::Resource};
+use lictor_catalog::{Text, acl::Resource, syntax::error_list};
 use lictor_cluster::Repeat;
 use lictor_rpc as rpc;
 use lictor_rpc::HttpRequest;
@@ -60,9 +60,7 @@ async fn keyring(call: Call) -> Outcome {
     reports.extend(others);
     let faults: Vec<String> = reports.iter().flat_map(faults).collect();
     if !faults.is_empty() {
-        let lines: String = faults.iter().map(|fault| format!("\n\t* {fault}")).collect();
-        let count = if faults.len() == 1 { "1 error".into() } else { format!("{} errors", faults.len()) };
-        return Err(HttpError::failed(format!("{count} occurred:{lines}\n\n")));
+        return Err(HttpError::failed(error_list(&faults)));
     }
     Ok(if call.is_get() { json(&reports) } else { Reply::empty() })
 }

@@ -10,6 +10,7 @@ use crate::http::{
 use lictor_catalog::{
     Text,
     acl::{Operation, Resource},
+    syntax::first_names,
 };
 use lictor_cluster::problems;
 use lictor_io::problems::{Code, Kind};
@@ -38,18 +39,12 @@ pub(crate) async fn unloaded_files(call: &Call) -> Option<Problem> {
     call.check(Resource::Agent, Operation::Read, &**node).ok()?;
     let files = call.api.agent.unloaded_files().await;
     let code = Code::ConfigNotLoaded;
-    let summary = format!("{} ({})", code.row().summary, first_names(&files));
+    let summary = format!("{} ({})", code.row().summary, first_names(&files, NAMES_SHOWN));
     (!files.is_empty()).then(|| Problem::with_summary(code, node, summary))
 }
 
-/// Lists the first names, and counts the others.
-pub(crate) fn first_names(names: &[String]) -> String {
-    const SHOWN: usize = 5;
-    match names.split_at_checked(SHOWN) {
-        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
-        _ => names.join(", "),
-    }
-}
+/// Maximum number of names in the text of a problem. Further ones are only counted.
+pub(crate) const NAMES_SHOWN: usize = 5;
 
 /// Returns the services with fewer healthy instances than their `lictor-min-healthy`, as the DNS server of this agent
 /// sees them.
