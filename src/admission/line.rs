@@ -135,4 +135,19 @@ mod tests {
             assert!(line[..at].parse::<InvitationLine>().is_err());
         }
     }
+
+    #[test]
+    fn search_ignores_long_lines_and_late_mentions() {
+        for (mentions_before, name_bytes, is_found) in [(15, 2000, true), (16, 20, false), (0, 3000, false)] {
+            let invitation = InvitationLine {
+                secret: Uuid::nil(),
+                digest: Uuid::nil(),
+                server_name: "a".repeat(name_bytes),
+                servers: vec![([10, 0, 0, 1], 8300).into()],
+                dns_name: None,
+            };
+            let text = "lictor1- ".repeat(mentions_before) + &invitation.reveal();
+            assert_eq!(text.parse::<InvitationLine>().is_ok(), is_found, "{mentions_before} {name_bytes}");
+        }
+    }
 }

@@ -186,4 +186,31 @@ mod tests {
             assert_eq!(found, expected, "{name} {datacenter} {role} {message}");
         }
     }
+
+    #[test]
+    fn proof_of_a_removed_host_is_invalid_once_another_host_has_its_name() {
+        let authority = create_agents_authority().unwrap();
+        let key = Arc::new(HostKey::create().unwrap());
+        let host = HostIdentity { datacenter: "dc1".into(), node: "ash".into(), ..HostIdentity::default() };
+        let prover = HostProver {
+            displaced: Arc::default(),
+            key: key.clone(),
+            kind: Kind::Lan,
+            authorities: Vec::from_iter(authority_key(&authority.certificate)),
+        };
+        let signature = prover.sign(b"record").unwrap();
+        let proof = [credential(&authority, &host, key.public()).unwrap(), signature].concat();
+        let tags = Tags::from([("dc".into(), "dc1".into())]);
+        assert!(prover.verify("ash", &tags, b"record", &proof));
+
+        lictor_io::mutex::lock(&prover.displaced).insert(key.id());
+        assert!(!prover.verify("ash", &tags, b"record", &proof));
+    }
+
+    #[test]
+    fn key_of_another_curve_is_rejected() {
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+        let error = HostKey::parse(key.serialize_pem()).err().unwrap();
+        assert!(error.contains("expected P-256"), "{error}");
+    }
 }

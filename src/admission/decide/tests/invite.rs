@@ -13,7 +13,7 @@ use crate::decide::{
     rights::{NeedsManagement, check_management},
 };
 use lictor_catalog::{
-    AclWrite, Command, HostRole, HostWrite, Invitation, Link, RoleWrite, Text, Token, acl::Builtin,
+    AclWrite, Catalog, Command, HostRole, HostWrite, Invitation, Link, RoleWrite, Text, Token, acl::Builtin,
 };
 
 fn invitation(body: &Value) -> Result<Invitation, InviteError> {
@@ -139,4 +139,36 @@ fn spent_and_expired_invitations_are_not_open() {
     let open: Vec<_> = open_invitations(&catalog, NOW).iter().map(|invitation| invitation.id).collect();
     assert_eq!(open, ["client dc1", "server dc1", "client dc2", "server dc2", "datacenter dc3"].map(id));
     assert!(open_invitations(&catalog, NOW + 1).is_empty());
+}
+
+#[test]
+fn only_client_agents_of_invited_servers_can_be_ephemeral() {
+    for (role, certificate, expected) in [
+        ("client", ServerCertificate::Invited, Ok(Contacts::Primary)),
+        ("server", ServerCertificate::Invited, Err(InviteError::EphemeralServer)),
+        ("client", ServerCertificate::FromFiles, Err(InviteError::EphemeralWithFiles)),
+    ] {
+        let inviter = Inviter {
+            datacenter: &"dc1".into(),
+            catalog: &hosts(),
+            token: &administrator(),
+            certificate,
+            reaches: &|_| false,
+        };
+        let invitation = invitation(&json!({"Role": role, "Ephemeral": true})).unwrap();
+        assert_eq!(inviter.check(&invitation), expected, "{role}");
+    }
+}
+
+#[test]
+fn primary_datacenter_exists_even_without_the_token_of_a_server() {
+    let inviter = Inviter {
+        datacenter: &"dc1".into(),
+        catalog: &Catalog::default(),
+        token: &administrator(),
+        certificate: ServerCertificate::Invited,
+        reaches: &|_| false,
+    };
+    let invitation = invitation(&json!({"Role": "datacenter"})).unwrap();
+    assert_eq!(inviter.check(&invitation), Err(InviteError::DatacenterExists("dc1".into())));
 }

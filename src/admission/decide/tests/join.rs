@@ -4,16 +4,14 @@ use std::{net::SocketAddr, sync::Arc};
 
 use uuid::Uuid;
 
-use super::{NOW, apply, hosts, id, removal, secret};
+use super::{NOW, apply, hosts, id, register, removal, rotation::hosts_with_keys, secret};
 use crate::decide::join::{
-    Candidate, JoinError, Situation, Terms, WithdrawError, announced_servers, confirmed_servers, withdraw,
-    withdrawn_node,
+    Candidate, JoinError, Situation, Terms, WithdrawError, announced_servers, confirmed_servers,
+    describe_invitation, leave, withdraw, withdrawn_node,
 };
-use lictor_catalog::{
-    Catalog, Check, Command, HostRole, Node, RESTORED_SERF_HEALTH, Refusal, Register, Secret, Text,
-};
+use lictor_catalog::{Catalog, HostAgent, HostRole, RESTORED_SERF_HEALTH, Refusal, Secret, Text};
 use lictor_gossip::{Member, Members, Status};
-use lictor_rpc::{HostOrigin, HostResponse};
+use lictor_rpc::{HostOrigin, HostResponse, Standing};
 
 /// Returns a host that has sent its request to a server of `datacenter`.
 fn candidate(invitation: &str, node: &str, secret: Secret, datacenter: &str) -> Candidate {
@@ -26,7 +24,12 @@ fn candidate(invitation: &str, node: &str, secret: Secret, datacenter: &str) -> 
     Candidate { invitation: id(invitation), node: node.into(), secret, origin, agent: None }
 }
 
-fn member(name: &str, address: &str, status: Status, tags: &[(&str, &str)]) -> (Text, Arc<Member>) {
+pub(super) fn member(
+    name: &str,
+    address: &str,
+    status: Status,
+    tags: &[(&str, &str)],
+) -> (Text, Arc<Member>) {
     let tags = tags.iter().map(|(key, value)| (Text::from(*key), Text::from(*value))).collect();
     let address = address.parse().unwrap();
     (
@@ -87,9 +90,7 @@ fn refusal_is_final_unless_the_host_has_a_token() {
 fn name_is_taken_by_a_node_or_a_present_member_in_the_datacenter_of_the_host() {
     let mut catalog = hosts();
     for (name, check_id) in [("database", "disk"), ("restored", RESTORED_SERF_HEALTH)] {
-        let node = Node { name: name.into(), address: "10.0.0.5".into(), ..Node::default() };
-        let checks = vec![Check { node: name.into(), id: check_id.into(), ..Check::default() }];
-        catalog.apply(Command::Register(Register { node, checks, ..Register::default() }.into())).0.unwrap();
+        register(&mut catalog, name, check_id);
     }
     let members = Members::from_iter([
         member("alive", "10.0.0.1:8301", Status::Alive, &[]),
@@ -187,4 +188,45 @@ fn withdrawal_removes_the_node_only_in_its_datacenter_and_only_once() {
         let node = withdrawn_node(&catalog, &datacenter.into(), &secret(token));
         assert_eq!(node.as_deref(), expected, "{token} {datacenter}");
     }
+}
+
+#[test]
+fn server_without_a_key_cannot_join_a_primary_datacenter_that_stores_keys() {
+    let catalog = hosts_with_keys();
+    for (invitation, origin, agent, expected) in [
+        ("server dc1", "dc1", None, Some(JoinError::OldServer)),
+        ("server dc1", "dc1", Some(HostAgent::default()), None),
+        ("client dc1", "dc1", None, None),
+        ("server dc2", "dc2", None, None),
+    ] {
+        let candidate = Candidate { agent, ..candidate(invitation, "yew", secret("yew"), origin) };
+        assert_eq!(check(&catalog, &Members::new(), &candidate).err(), expected, "{invitation}");
+    }
+}
+
+#[test]
+fn only_the_own_token_of_a_current_host_makes_it_leave() {
+    let catalog = hosts();
+    for (token, expected) in
+        [("fir", Some(removal("dc2", "fir", false))), ("fir copies", None), ("elm", None), ("unknown", None)]
+    {
+        assert_eq!(leave(&catalog, &secret(token), NOW), expected, "{token}");
+    }
+    assert_eq!(withdrawn_node(&catalog, &"dc2".into(), &secret("fir copies")), None);
+}
+
+#[test]
+fn withdrawal_keeps_a_node_from_a_snapshot_of_consul() {
+    let mut catalog = hosts();
+    register(&mut catalog, "ash", RESTORED_SERF_HEALTH);
+    assert_eq!(withdrawn_node(&catalog, &"dc1".into(), &secret("ash")), None);
+}
+
+#[test]
+fn invitation_is_described_only_to_a_current_host() {
+    let catalog = hosts();
+    let describe = |token| describe_invitation(&catalog, &secret(token), id("server dc2"));
+    assert!(matches!(describe("ash"), HostResponse::Invitation { role: HostRole::Server, .. }));
+    assert!(matches!(describe("elm"), HostResponse::Standing(Standing::Removed)));
+    assert!(matches!(describe("unknown"), HostResponse::Refused(_)));
 }

@@ -5,15 +5,19 @@ mod ephemeral;
 mod https;
 mod invite;
 mod join;
+mod progress;
 mod remove;
 mod rotation;
+mod secrets;
+mod services;
 mod sign;
+mod standing;
 
 use uuid::Uuid;
 
 use lictor_catalog::{
-    AgentsAuthority, Catalog, Command, HostRole, HostWrite, Invitation, Links, NewHost, Secret, Text, Token,
-    acl::Builtin,
+    AgentsAuthority, Catalog, Check, Command, HostAgent, HostRole, HostWrite, Invitation, Links, NewHost,
+    Node, Register, Secret, Text, Token, acl::Builtin,
 };
 
 /// The time at which all hosts have joined, in nanoseconds since 1970.
@@ -89,4 +93,33 @@ fn administrator() -> Token {
 
 fn removal(datacenter: &str, node: &str, returns_use: bool) -> HostWrite {
     HostWrite::Remove { datacenter: datacenter.into(), node: node.into(), returns_use }
+}
+
+/// Admits a host to `dc1` under the name of a removed one, a nanosecond after all other joins.
+fn join_as_successor(catalog: &mut Catalog, role: HostRole, node: &str) {
+    let invitation = Invitation {
+        id: id("successors"),
+        role,
+        datacenter: "dc1".into(),
+        uses_left: 1,
+        expires_at: u64::MAX,
+        ..Invitation::default()
+    };
+    apply(catalog, HostWrite::Invite { invitation, now: NOW });
+    let host = NewHost {
+        node: node.into(),
+        accessor: id("successor id"),
+        secret: secret("successor"),
+        replication: None,
+        now: NOW + 1,
+        agent: Some(HostAgent::default()),
+    };
+    apply(catalog, HostWrite::Join { invitation: id("successors"), host, is_name_taken: false });
+}
+
+/// Registers a node at 10.0.0.5 with one check.
+fn register(catalog: &mut Catalog, name: &str, check_id: &str) {
+    let node = Node { name: name.into(), address: "10.0.0.5".into(), ..Node::default() };
+    let checks = vec![Check { node: name.into(), id: check_id.into(), ..Check::default() }];
+    catalog.apply(Command::Register(Register { node, checks, ..Register::default() }.into())).0.unwrap();
 }

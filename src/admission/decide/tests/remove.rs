@@ -1,14 +1,14 @@
 //! Tests of what the removal of a host does.
 
-use super::{administrator, apply, hosts, id, removal};
+use super::{administrator, apply, hosts, id, join_as_successor, removal};
 use crate::decide::{
     remove::{
         Ending, Peer, RaftStep, Removal, RemoveError, Traces, end_host, end_hosts, end_invitations,
-        removed_datacenters, removed_servers,
+        removed_datacenters, removed_server_names, removed_servers,
     },
     rights::NeedsManagement,
 };
-use lictor_catalog::{HostWrite, Token};
+use lictor_catalog::{HostRole, HostWrite, Token};
 
 /// Starts a removal on the host `oak` in `dc1`.
 fn start(node: &str, datacenter: Option<&str>) -> Result<Removal, RemoveError> {
@@ -111,4 +111,15 @@ fn datacenter_counts_as_removed_with_its_last_server() {
     assert_eq!(removed_datacenters(&catalog), ["dc2".into()].into());
     assert_eq!(removed_servers(&catalog, &"dc2".into()), [id("fir id")].into());
     assert_eq!(end_hosts(&catalog, "dc2"), []);
+}
+
+#[test]
+fn name_and_datacenter_of_a_removed_server_count_again_with_its_successor() {
+    let mut catalog = hosts();
+    apply(&mut catalog, removal("dc1", "oak", false));
+    assert_eq!(removed_server_names(&catalog), [("dc1".into(), "oak".into())].into());
+
+    join_as_successor(&mut catalog, HostRole::Server, "oak");
+    assert!(removed_server_names(&catalog).is_empty());
+    assert!(removed_datacenters(&catalog).is_empty());
 }

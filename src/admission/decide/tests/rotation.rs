@@ -13,7 +13,7 @@ use lictor_io::net::tls::host_key_id;
 use lictor_rpc::SecretsRequest;
 
 /// Returns hosts whose public key is their name. Only `ash` has its key in the data directory.
-fn hosts_with_keys() -> Catalog {
+pub(super) fn hosts_with_keys() -> Catalog {
     let mut catalog = hosts_with_authority();
     for node in ["ash", "oak", "fir"] {
         let agent = HostAgent {

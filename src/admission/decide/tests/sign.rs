@@ -10,7 +10,7 @@ use crate::{
 };
 use lictor_catalog::HostWrite;
 use lictor_cluster::pki::CertificateInfo;
-use lictor_rpc::HostAction;
+use lictor_rpc::{HostAction, HttpsRequest};
 
 #[test]
 fn host_gets_a_certificate_only_for_the_name_and_role_of_its_invitation() {
@@ -82,4 +82,30 @@ fn only_the_leader_writes_but_its_followers_sign_for_known_tokens() {
         let positions = [Position::Leader, Position::Follower, Position::Secondary];
         assert_eq!(positions.map(|position| position.executes(&action, &catalog)), expected, "{name}");
     }
+}
+
+#[test]
+fn follower_leaves_an_unknown_token_for_https_to_the_leader() {
+    for (token, expected) in [("ash", true), ("unknown", false)] {
+        let request = HttpsRequest {
+            token: secret(token),
+            node: "ash".into(),
+            is_server: false,
+            request: String::new(),
+            host_key: Vec::new(),
+            signature: Vec::new(),
+        };
+        let action = HostAction::SignHttps(request.into());
+        assert_eq!(Position::Follower.executes(&action, &hosts()), expected, "{token}");
+    }
+}
+
+#[test]
+fn server_with_a_date_before_2020_signs_nothing() {
+    let mut catalog = hosts();
+    apply(&mut catalog, HostWrite::CreateAuthority(create_agents_authority().unwrap()));
+    let request = crate::secrets::HostKey::create().unwrap().request().unwrap().request;
+    let claim = Claim { token: &secret("ash"), node: "ash", is_server: false };
+    let error = sign_host(&catalog, claim, &request, "consul.", 0).unwrap_err();
+    assert!(error.to_string().contains("before 2020"), "{error}");
 }
