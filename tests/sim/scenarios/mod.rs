@@ -40,6 +40,7 @@ mod near;
 mod outages;
 mod problems;
 mod read_replicas;
+mod refusals;
 mod remote_requests;
 mod removals;
 mod repeated_setup;
@@ -58,6 +59,8 @@ mod supervision;
 mod templated_policies;
 mod too_few_healthy;
 mod verdicts;
+mod wary_hosts;
+mod wire;
 
 pub const ALL: &[&[crate::runner::Scenario]] = &[
     audit::SCENARIOS,
@@ -101,6 +104,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     outages::SCENARIOS,
     problems::SCENARIOS,
     read_replicas::SCENARIOS,
+    refusals::SCENARIOS,
     remote_requests::SCENARIOS,
     removals::SCENARIOS,
     repeated_setup::SCENARIOS,
@@ -118,4 +122,5 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     templated_policies::SCENARIOS,
     too_few_healthy::SCENARIOS,
     verdicts::SCENARIOS,
+    wary_hosts::SCENARIOS,
 ];

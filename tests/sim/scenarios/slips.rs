@@ -32,7 +32,7 @@ fn works(site: &Site, token: &str) -> bool {
 }
 
 /// Deletes the token with this description.
-fn delete_token(first: &Site, description: &str, flags: &[&str]) -> Finished {
+pub fn delete_token(first: &Site, description: &str, flags: &[&str]) -> Finished {
     let all: Vec<Value> =
         serde_json::from_str(&first.request(&first.token("admin"), "GET", "/v1/acl/tokens", "").1).unwrap();
     let token = all.iter().find(|token| token["Description"] == description).unwrap();
@@ -42,7 +42,7 @@ fn delete_token(first: &Site, description: &str, flags: &[&str]) -> Finished {
 }
 
 #[track_caller]
-fn assert_needs_force(finished: &Finished) {
+pub fn assert_needs_force(finished: &Finished) {
     assert!(!finished.is_success() && finished.stderr.contains("-force"), "{finished:?}");
 }
 
