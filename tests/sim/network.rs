@@ -24,6 +24,8 @@ pub struct Network {
     /// The hosts whose large packets are lost.
     narrow: BTreeSet<usize>,
     addresses: BTreeMap<usize, IpAddr>,
+    /// The addresses of machines outside the world, each with the host whose cuts it shares.
+    attached: Vec<(IpAddr, usize)>,
     names: Vec<String>,
 }
 
@@ -48,6 +50,12 @@ impl Network {
         let former = self.addresses.insert(host, address.into());
         links().absent.extend(former);
         *self.machine(host).address.lock().unwrap() = Some(address.into());
+        self.apply();
+    }
+
+    /// Puts a further machine on the same side of each cut as a host, so that its gossip cannot bridge the cut.
+    pub fn attach(&mut self, address: Ipv4Addr, host: usize) {
+        self.attached.push((address.into(), host));
         self.apply();
     }
 
@@ -112,9 +120,20 @@ impl Network {
         self.apply();
     }
 
+    /// Returns the addresses of a host and of the machines that are attached to it.
+    fn side(&self, host: usize) -> impl Iterator<Item = IpAddr> {
+        let attached = self.attached.iter().filter(move |(_, other)| *other == host);
+        attached.map(|(address, _)| *address).chain([self.addresses[&host]])
+    }
+
     fn apply(&self) {
         let mut links = links();
-        links.cuts = self.cuts.iter().map(|(from, to)| (self.addresses[from], self.addresses[to])).collect();
+        links.cuts.clear();
+        for (from, to) in &self.cuts {
+            for sender in self.side(*from) {
+                links.cuts.extend(self.side(*to).map(|receiver| (sender, receiver)));
+            }
+        }
         links.blocked_ports =
             self.blocked_ports.iter().map(|(host, port)| (self.addresses[host], *port)).collect();
         links.blocked_pairs = self

@@ -71,6 +71,8 @@ impl Chore {
     pub fn removal(world: &mut World) -> Chore {
         let created = world.wait("an invitation", |world| world.api(0).put("/v1/acl/invitation", "{}"));
         let mut host = Site::new("stray");
+        let neighbour = world.clients(PRIMARY)[0];
+        world.network.attach(host.address, neighbour);
         run(&mut host.init(&[created["Invitation"].as_str().unwrap()])).success();
         host.restart();
         world.wait("a further host", |world| {
