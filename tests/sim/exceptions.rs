@@ -1,6 +1,9 @@
 //! Every wrong result that the judges accept, and every combination of faults that the seeds leave out.
 //!
 //! A judge accepts a wrong result only by naming an [`Exception`], which counts it. A run prints these counts.
+//!
+//! A new entry starts as a known defect, unless an issue gives it another class. An entry leaves that class only by a repair,
+//! which deletes it. A sentence in the manual does not turn a defect into a choice.
 
 use std::{collections::BTreeMap, fs, path::Path, sync::Mutex};
 
@@ -35,7 +38,7 @@ exceptions! {
     OutdatedGossip: Unavoidable("A member that was cut off passes on old news until their host refutes them."),
     NoWitness: Unavoidable("The agent reaches no member that knew the host before it died."),
     LastResort: Unavoidable("An agent that finds all hosts dead cannot tell whether it is cut off itself."),
-    CatalogGoesBack: Unavoidable("An operator has replaced the catalog by an earlier one."),
+    CatalogGoesBack: Unavoidable("An operator has replaced the catalog by an earlier one. Later requests are judged."),
     LosesReplicas: Unavoidable("The agent has lost its data, and has nothing to answer from."),
     HasOlderData: Unavoidable("An agent learns only from the servers that its disk is an older copy."),
     LacksRights: Unavoidable("The token of the agent may not read the data."),
@@ -54,14 +57,23 @@ exceptions! {
     WrittenFailure: Choice("reference/stale-responses.md", "A host does not report a failure that it has written"),
     JoinNeedsTcp: Choice("reference/stale-responses.md", "An agent that starts gets its list of members over TCP"),
     HostMissesNewKey: Choice("reference/secrets.md", "A host that can open no connection to a server in that time counts as failed until it can"),
+    TwoSurvivors: KnownDefect("If all but two members die together, a dead one can stay in stale responses for up to 60 s."),
+    WipedHostNeedsPrimary: KnownDefect("An invited host without its data cannot rejoin while the primary datacenter is unreachable."),
+    ClientKeepsBlockedServer: KnownDefect("A client agent keeps a server that cannot open connections, so HTTP for another datacenter fails."),
+    RebootCostsVote: KnownDefect("One of three servers loses its vote in a reboot. If another one fails meanwhile, there is no leader."),
+    BootWithoutQuorum: KnownDefect("The instances of a rebooted host stay out of DNS until there is a quorum, although gossip shows it."),
+    LastResortBeforeFailover: KnownDefect("An agent that sees most members returns a dead host, although the failover has an instance."),
+    OnlyServerCannotWrite: KnownDefect("If the only server's disk hangs or has no free byte, responses keep dead instances and are not stale."),
+    OnlyServerIsMute: KnownDefect("The only server declares no member failed while it receives their packets, but cannot send any."),
 
     // Combinations that are left out. Their counts are seeds or skipped checks.
     RestoreNeedsPrimary: Choice("backup.md", "A secondary datacenter needs [a token of the primary one]"),
     NewKeysWithLostData: KnownDefect("Untested: new keys while the catalog goes back, or a host or a token is lost for good."),
     InvitedHostLosesIdentity: KnownDefect("Untested: all invited servers are wiped, or a host is renamed, made foreign, or loses its token."),
+    OnlyServerLosesData: KnownDefect("Untested: the only server of a datacenter is lost, wiped, recovered, or gets an older disk."),
     RecoveryOnReadReplica: KnownDefect("Untested: `raft recover` on a read replica, which then keeps a vote."),
     MistakeComesAlone: KnownDefect("Untested: a second fault beside one of tokens, clocks or identities."),
-    ChangeComesAlone: KnownDefect("Untested: a second fault inside a datacenter whose hosts or data change."),
+    ChangeComesAlone: KnownDefect("Untested: a second fault inside a datacenter whose hosts or data change, except beside a reboot."),
     StormJudgesOnlyAnswers: KnownDefect("Untested: whether writes succeed during a storm."),
     ReportsUnderTwoFaults: KnownDefect("Untested: a forced report of health under two faults."),
     PolicyWithLostData: KnownDefect("Untested: a name with a policy while data or a token is lost."),

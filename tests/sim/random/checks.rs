@@ -6,13 +6,23 @@ use hickory_proto::op::ResponseCode;
 use serde_json::Value;
 
 use super::{
-    clients::Kept, expected::check_answer, facts::Facts, fault::Fault, followers::compare_with_grpc,
-    secondary::Secondary, verdict::Observer,
+    clients::Kept,
+    expected::check_answer,
+    facts::{Facts, Role},
+    fault::Fault,
+    followers::compare_with_grpc,
+    model::LIMIT,
+    secondary::Secondary,
+    verdict::Observer,
 };
 use crate::{
     api::{Answer, Api},
     exceptions::Exception,
-    support::{run, system::thread},
+    simulator::now,
+    support::{
+        run,
+        system::{say, thread},
+    },
     world::{PRIMARY, World},
     writes,
 };
@@ -33,11 +43,15 @@ pub fn check_writes(world: &mut World, is_thorough: bool) {
     let agents = fastrand::choose_multiple(world.all().into_iter().filter_map(scopes), 2);
     for name in ["mesh", "primary", "agent", "datacenter"] {
         let mut pending: Vec<_> = agents.iter().map(|(at, scopes)| (*at, scopes.contains(&name))).collect();
+        let start = now();
+        let is_for_primary = ["mesh", "primary"].contains(&name);
         world.wait(&format!("every write of the scope {name}"), |world| {
             let send = |(at, is_pending): &mut (usize, bool)| {
                 if *is_pending && let Err(error) = writes::send_all(world.api(*at), name) {
                     assert!(!error.contains("older version"), "{error}");
-                    return Err(format!("through {}: {error}", world.hosts[*at].name));
+                    if !(is_for_primary && excuse_blocked_server(&facts, *at, PRIMARY, start, &error)) {
+                        return Err(format!("through {}: {error}", world.hosts[*at].name));
+                    }
                 }
                 *is_pending = false;
                 Ok(())
@@ -54,6 +68,7 @@ pub fn check_writes(world: &mut World, is_thorough: bool) {
 /// causes a wrong result, the status must say so.
 pub fn check_answers(world: &mut World, faults: &[Fault]) {
     let mut observers: Vec<Observer> = world.hosts.iter().map(|_| Observer::default()).collect();
+    let start = now();
     world.wait("right answers", |world| {
         let facts = Facts::of(world);
         let has_unwritten_failure =
@@ -79,7 +94,13 @@ pub fn check_answers(world: &mut World, faults: &[Fault]) {
                 if [datacenter, PRIMARY].iter().any(|name| !facts.can_write(at, name)) {
                     return Ok(());
                 }
-                check_answer(&facts, at, datacenter, &passing_instances(host.api, datacenter)?)
+                let instances = match passing_instances(host.api, datacenter) {
+                    Err(error) if excuse_blocked_server(&facts, at, datacenter, start, &error) => {
+                        return Ok(());
+                    }
+                    result => result?,
+                };
+                check_answer(&facts, at, datacenter, &instances)
                     .map_err(|error| format!("over HTTP, {error}"))
             });
             checked.map_err(|error| format!("{}: {error}", host.name))
@@ -90,6 +111,21 @@ pub fn check_answers(world: &mut World, faults: &[Fault]) {
             threads.into_iter().try_for_each(|thread| thread.join().unwrap())
         })
     });
+}
+
+/// Returns whether the requests of a client agent for another datacenter may fail, because one of its servers cannot open
+/// connections. They must have been tried for 30 s since `start`.
+fn excuse_blocked_server(facts: &Facts, at: usize, datacenter: &str, start: u64, error: &str) -> bool {
+    let host = &facts.hosts[at];
+    let is_forwarded = host.role == Role::ClientAgent && host.datacenter != datacenter;
+    let has_blocked_server =
+        facts.servers(&host.datacenter).any(|server| facts.hosts[server].lacks_connections);
+    let is_refused = error.contains(": 40");
+    let applies = is_forwarded && has_blocked_server && !is_refused && start + LIMIT <= now();
+    if applies {
+        say(&format!("host {at} keeps a blocked server: {error}"));
+    }
+    Exception::ClientKeepsBlockedServer.excuses(applies)
 }
 
 /// Returns the instances of `web` that a client of the HTTP API would use.

@@ -168,13 +168,7 @@ pub fn allows_invited_hosts(round: usize) -> bool {
 pub fn select(random: &mut Rng, round: usize, world: &World, leaders: [usize; 2]) -> Vec<Fault> {
     let (first, has_second, second) = (random.usize(..2), random.u8(..3) == 0, random.usize(..2));
     let (kind, is_cut) = (OUTAGES[random.usize(..OUTAGES.len())], random.bool());
-    let mut pick = |datacenter: usize, kind: Kind| {
-        let (leader, random) = (leaders[datacenter], &mut *random);
-        let name = &world.hosts[leader].datacenter;
-        let mut servers = world.servers(name);
-        servers.sort_by_key(|at| *at != leader);
-        kind(&mut Choice { random, world, servers, clients: world.clients(name) })
-    };
+    let mut pick = |datacenter: usize, kind: Kind| kind(&mut Choice::new(random, world, leaders[datacenter]));
     let (group, main, _) = main_kind(round);
     let has_second = has_second && !Exception::MistakeComesAlone.excuses(group == Group::Mistake);
     let mut faults = vec![pick(first, main)];
@@ -190,10 +184,69 @@ pub fn select(random: &mut Rng, round: usize, world: &World, leaders: [usize; 2]
     faults
 }
 
-impl Choice<'_> {
+/// Selects the faults of a round for invited hosts in two datacenters that have one server each.
+pub fn select_for_single_servers(
+    random: &mut Rng,
+    round: usize,
+    world: &World,
+    servers: [usize; 2],
+) -> Vec<Fault> {
+    let kinds = Vec::from_iter((0..KINDS).filter(|kind| allows_invited_hosts(*kind)));
+    let mut kind = kinds[round % kinds.len()];
+    loop {
+        let faults = select(random, kind, world, servers);
+        if !Exception::OnlyServerLosesData.excuses(faults[0].loses_only_server(world)) {
+            return faults;
+        }
+        kind = kinds[random.usize(..kinds.len())];
+    }
+}
+
+/// Selects a reboot and an outage in the datacenter of `leader`. The outage begins before the reboot, or while the host is down.
+/// The last fault of the list begins first.
+pub fn select_with_reboot(random: &mut Rng, round: usize, world: &World, leader: usize) -> Vec<Fault> {
+    let mut choice = Choice::new(random, world, leader);
+    // Two cases are too important to leave to chance: the quorum needs the rebooted server, or there is none after the boot.
+    let (host, outage) = match round % (OUTAGES.len() + 2) {
+        0 => {
+            let host = choice.servers[1];
+            return vec![
+                Fault::Boot(host, 5),
+                Fault::Kill(vec![choice.servers[2]]),
+                Fault::ShutDown(host, 40),
+            ];
+        }
+        1 => {
+            let host = choice.clients[0];
+            return vec![Fault::Boot(host, 5), Fault::LosePower(choice.servers), Fault::ShutDown(host, 0)];
+        }
+        number => loop {
+            let outage = OUTAGES[number - 2](&mut choice);
+            let host = choice.host();
+            if outage.allows_reboot(host) {
+                break (host, outage);
+            }
+        },
+    };
+    let mut faults =
+        vec![Fault::Boot(host, random.u64(1..15)), outage, Fault::ShutDown(host, random.u64(..30))];
+    random.shuffle(&mut faults[1..]);
+    faults
+}
+
+impl<'a> Choice<'a> {
+    fn new(random: &'a mut Rng, world: &'a World, leader: usize) -> Self {
+        let datacenter = &world.hosts[leader].datacenter;
+        let mut servers = world.servers(datacenter);
+        servers.sort_by_key(|at| *at != leader);
+        Choice { random, world, servers, clients: world.clients(datacenter) }
+    }
+
     /// Returns the leader, another server or a client agent, each with the same probability.
     fn host(&mut self) -> usize {
         let hosts = [&self.servers[..1], &self.servers[1..], &self.clients][self.random.usize(..3)];
+        // A datacenter may have no other server.
+        let hosts = if hosts.is_empty() { &self.servers[..] } else { hosts };
         hosts[self.random.usize(..hosts.len())]
     }
 

@@ -15,6 +15,7 @@ use fastrand::Rng;
 use hickory_proto::op::ResponseCode;
 use serde_json::{Value, json};
 
+use super::watch::Watch;
 use crate::{
     api::Api,
     exceptions::Exception,
@@ -33,6 +34,8 @@ pub struct Round {
     pub is_over: AtomicBool,
     /// Whether the clients work slowly, which saves time while a fault only lasts.
     pub is_resting: AtomicBool,
+    /// The datacenters whose catalogs are about to go back. They may lose what clients send meanwhile.
+    pub losing: Mutex<Vec<String>>,
     /// A logical clock, which also provides unique values.
     clock: AtomicU64,
     /// Operations on the key and on the lock of each datacenter.
@@ -52,10 +55,15 @@ pub struct Kept {
     pub name: String,
     /// The simulated milliseconds of its confirmation.
     pub time: u64,
+    /// Whether it was sent before the catalog of its datacenter went back.
+    pub may_be_lost: bool,
 }
 
 pub struct Client<'a> {
     pub round: &'a Round,
+    pub watch: Watch,
+    /// The value of [`Round::losing`] at the start of the current operation.
+    pub losing: Vec<String>,
     pub datacenter: String,
     /// The number of all datacenters.
     pub datacenters: usize,
@@ -131,6 +139,7 @@ impl Client<'_> {
     /// Sends requests until the round is over.
     pub fn work(mut self) {
         while !self.is_over() {
+            self.losing.clone_from(&self.round.losing.lock().unwrap());
             match self.random.u8(..12) {
                 0 | 1 => drop(self.read("key")),
                 2 => drop(self.read("lock")),
@@ -151,14 +160,30 @@ impl Client<'_> {
         self.round.is_over.load(Ordering::Relaxed)
     }
 
+    /// Returns whether the current operation may be lost. It then uses another key or lock, whose history is not judged.
+    fn may_be_lost(&self) -> bool {
+        self.losing.contains(&self.datacenter)
+    }
+
     fn path(&self, object: &str, parameters: &str) -> String {
-        format!("/v1/kv/{}/{object}{parameters}", self.round.prefix)
+        let folder = if self.may_be_lost() { "lost/" } else { "" };
+        format!("/v1/kv/{}/{folder}{object}{parameters}", self.round.prefix)
     }
 
     fn record(&self, object: &'static str, from: u64, confirmed: bool, operation: Operation) {
+        if Exception::CatalogGoesBack.excuses(self.may_be_lost()) {
+            return;
+        }
         let until = if confirmed { self.round.now() } else { u64::MAX };
         let event = Event { from, until, confirmed, operation };
         self.round.events.lock().unwrap().push((self.datacenter.clone(), object, event));
+    }
+
+    /// Records a wrong answer about a datacenter.
+    fn report(&self, datacenter: String, details: String) {
+        if !Exception::CatalogGoesBack.excuses(self.losing.contains(&datacenter)) {
+            self.round.wrong_answers.lock().unwrap().push((datacenter, details));
+        }
     }
 
     /// Returns the value and the index of the key or the lock. A lock that no session holds has no value.
@@ -194,7 +219,7 @@ impl Client<'_> {
             self.record("key", from, response.is_ok(), operation);
         } else if before == Some(self.read("key")) {
             let details = format!("{:?} refused a swap, although the key stayed at {before:?}", self.api);
-            self.round.wrong_answers.lock().unwrap().push((self.datacenter.clone(), details));
+            self.report(self.datacenter.clone(), details);
         }
     }
 
@@ -221,7 +246,7 @@ impl Client<'_> {
         assert!(is_destroyed, "no agent destroys the session {session}");
         if response == Ok(json!(true)) {
             self.record("lock", release_from, !self.is_over(), Operation::Delete);
-        } else if response.is_err() {
+        } else if response.is_err() && !self.may_be_lost() {
             let event =
                 |operation| Event { from, until: self.round.now(), confirmed: !self.is_over(), operation };
             let events = [event(acquire), event(Operation::Delete)];
@@ -257,6 +282,7 @@ impl Client<'_> {
                 list,
                 name,
                 time: now(),
+                may_be_lost: self.losing.iter().any(|losing| losing == datacenter),
             });
         }
     }
@@ -275,15 +301,16 @@ impl Client<'_> {
         };
     }
 
-    /// Asks for a service that always exists. Only a stale response may say that there is none, because a replica
-    /// on disk can be older than the service.
+    /// Asks for a service that always exists. Only a stale response after a restart may say that there is none, because a
+    /// replica on disk can be older than the service.
     pub fn query(&mut self) {
         let datacenter = format!("dc{}", self.random.usize(1..=self.datacenters));
         let Ok(answer) = self.api.resolve(&format!("fixed.service.{datacenter}.consul")) else { return };
         let is_denied = answer.addresses.is_empty() && answer.code != ResponseCode::ServFail;
-        if is_denied && !Exception::OldStoredReplica.excuses(answer.is_stale) {
+        let may_be_old = answer.is_stale && self.watch.may_answer_from_disk(self.api, &datacenter);
+        if is_denied && !Exception::OldStoredReplica.excuses(may_be_old) {
             let details = format!("{:?} returned {answer:?} for the service fixed in {datacenter}", self.api);
-            self.round.wrong_answers.lock().unwrap().push((datacenter, details));
+            self.report(datacenter, details);
         }
     }
 }

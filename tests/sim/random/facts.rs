@@ -21,6 +21,8 @@ pub struct Facts {
     gossip: Vec<Vec<bool>>,
     /// Whether packets for the gossip between datacenters pass between two hosts, in both directions.
     wan_gossip: Vec<Vec<bool>>,
+    /// Whether all packets from one host to another are dropped.
+    cuts: Vec<Vec<bool>>,
 }
 
 pub struct HostFacts {
@@ -43,6 +45,7 @@ pub struct HostFacts {
     pub lacks_connections: bool,
     /// Whether its syncs fail, hang or are very slow.
     pub has_sick_disk: bool,
+    pub has_hanging_disk: bool,
     /// Whether its syncs fail, or its agent is stopping because one has failed. A server exits after each such failure.
     pub may_exit: bool,
     pub is_disk_full: bool,
@@ -136,6 +139,7 @@ impl Place {
             lacks_connections: links.without_new_connections.contains(&(address.into(), 8300)),
             has_sick_disk: disk.slowness() > SLOWNESS_MILLIS_MAX
                 || matches!(disk.syncs(), Syncs::Fail | Syncs::Hang | Syncs::Take(_)),
+            has_hanging_disk: disk.syncs() == Syncs::Hang,
             may_exit: disk.syncs() == Syncs::Fail
                 || agent.is_some_and(|agent| agent.has_given_up.load(Relaxed)),
             is_disk_full: disk.free_bytes() < FULL_BYTES,
@@ -160,7 +164,11 @@ impl Facts {
             };
             hosts.iter().map(row).collect()
         };
-        Facts { rpc: pairs(8300), gossip: pairs(8301), wan_gossip: pairs(8302), hosts }
+        let cuts_from = |from: &HostFacts| {
+            hosts.iter().map(|to| links.cuts.contains(&(from.address.into(), to.address.into()))).collect()
+        };
+        let cuts = hosts.iter().map(cuts_from).collect();
+        Facts { rpc: pairs(8300), gossip: pairs(8301), wan_gossip: pairs(8302), cuts, hosts }
     }
 
     pub fn agents(&self, datacenter: &str) -> impl Iterator<Item = usize> {
@@ -169,6 +177,19 @@ impl Facts {
 
     pub fn servers(&self, datacenter: &str) -> impl Iterator<Item = usize> {
         self.agents(datacenter).filter(|at| self.hosts[*at].role != Role::ClientAgent)
+    }
+
+    /// Returns the server of a datacenter that has no other one.
+    pub fn only_server(&self, datacenter: &str) -> Option<usize> {
+        let mut servers = self.servers(datacenter);
+        servers.next().filter(|_| servers.next().is_none())
+    }
+
+    /// Returns whether an agent reaches no other member, but receives the packets of one.
+    pub fn is_mute(&self, at: usize) -> bool {
+        let is_only_heard =
+            |other: usize| self.hosts[other].responds && self.cuts[at][other] && !self.cuts[other][at];
+        self.reached_members(at).eq([at]) && self.agents(&self.hosts[at].datacenter).any(is_only_heard)
     }
 
     pub fn has_rpc(&self, a: usize, b: usize) -> bool {
@@ -181,6 +202,21 @@ impl Facts {
 
     pub fn has_wan_gossip(&self, a: usize, b: usize) -> bool {
         self.wan_gossip[a][b]
+    }
+
+    /// Returns whether a server can vouch for a host by gossip. It vouches for itself only if there is no other server.
+    fn is_witness(&self, server: usize, at: usize) -> bool {
+        if server == at {
+            self.only_server(&self.hosts[at].datacenter).is_some()
+        } else {
+            self.gossip[at][server]
+        }
+    }
+
+    /// Returns the running members with which an agent has gossip, including itself.
+    pub fn reached_members(&self, at: usize) -> impl Iterator<Item = usize> {
+        let members = self.agents(&self.hosts[at].datacenter);
+        members.filter(move |other| self.hosts[*other].responds && self.gossip[at][*other])
     }
 
     /// Returns the voters that run, meet a condition, and are linked to enough such voters for a majority.
@@ -225,9 +261,7 @@ impl Facts {
             && !host.may_exit
             && !host.lacks_connections
             && !self.majority_with(&host.datacenter, HostFacts::is_well).is_empty()
-            && linked
-                .iter()
-                .any(|server| *server != at && self.hosts[*server].is_well() && self.gossip[at][*server]);
+            && linked.iter().any(|server| self.hosts[*server].is_well() && self.is_witness(*server, at));
         match linked.len() {
             _ if !host.responds => Reach::None,
             0 if is_client_agent && has_read_replica() => Reach::Partial,
@@ -270,8 +304,13 @@ impl Facts {
     /// Returns whether a host runs, and gossip can show that to the leader.
     pub fn is_member(&self, at: usize) -> bool {
         let host = &self.hosts[at];
-        host.responds
-            && self.majority(&host.datacenter).iter().any(|server| *server != at && self.gossip[at][*server])
+        // The indirect probes of the only server pass through client agents.
+        let is_relayed = |server: usize| {
+            self.only_server(&host.datacenter).is_some()
+                && self.reached_members(server).any(|other| self.gossip[at][other])
+        };
+        let majority = self.majority(&host.datacenter);
+        host.responds && majority.into_iter().any(|server| self.is_witness(server, at) || is_relayed(server))
     }
 }
 

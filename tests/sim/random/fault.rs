@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{
     model::Suspension,
-    routine,
+    routine, services,
     storm::{self, lose_power},
     tokens::{TokenFault, User},
 };
@@ -47,6 +47,10 @@ pub enum Fault {
     /// An operator restarts these agents, one after the other.
     RestartInOrder(Vec<usize>),
     Reboot(usize),
+    /// The first half of a reboot: the host shuts down, and this many seconds pass.
+    ShutDown(usize, u64),
+    /// The second half of a reboot, after this many further seconds. Another fault can begin between the halves.
+    Boot(usize, u64),
     ChangeAddress(Vec<usize>),
     Rename(usize),
     /// The agents start again without their data. If these are all servers, an operator restores a snapshot.
@@ -129,6 +133,8 @@ impl Fault {
             Restart(_)
                 | RestartInOrder(_)
                 | Reboot(_)
+                | ShutDown(..)
+                | Boot(..)
                 | Rename(_)
                 | Wipe(_)
                 | RollBack(_)
@@ -149,6 +155,25 @@ impl Fault {
             Fault::Kill(hosts) | Fault::SwitchOff(hosts) | Fault::LosePower(hosts) => hosts,
             Fault::Lose(at) | Fault::Freeze(at) => std::slice::from_ref(at),
             _ => &[],
+        }
+    }
+
+    /// Returns whether an agent can stop in order and start again during this outage.
+    pub fn allows_reboot(&self, at: usize) -> bool {
+        match self {
+            Fault::Syncs(hosts, _) => !hosts.contains(&at),
+            Fault::NoDescriptors(host) => *host != at,
+            _ => !self.dead_hosts().contains(&at),
+        }
+    }
+
+    /// Returns whether the only server of a datacenter loses data.
+    pub fn loses_only_server(&self, world: &World) -> bool {
+        let is_only_server = |at: &usize| world.servers(&world.hosts[*at].datacenter) == [*at];
+        match self {
+            Fault::Wipe(hosts) | Fault::RollBack(hosts) => hosts.iter().any(is_only_server),
+            Fault::Lose(at) | Fault::Recover(at) => is_only_server(at),
+            _ => false,
         }
     }
 
@@ -224,6 +249,16 @@ impl Fault {
             Fault::Restart(hosts) => restart(world, hosts, |_, _| {}),
             Fault::RestartInOrder(hosts) => hosts.iter().for_each(|at| routine::restart(world, *at)),
             Fault::Reboot(at) => routine::reboot(world, *at),
+            Fault::ShutDown(at, secs) => {
+                routine::begin_shutdown(world, *at);
+                routine::end_shutdown(world, *at);
+                thread::park_timeout(Duration::from_secs(*secs));
+            }
+            Fault::Boot(at, secs) => {
+                thread::park_timeout(Duration::from_secs(*secs));
+                world.start(*at);
+                services::set_running(world.api(*at), true);
+            }
             Fault::ChangeAddress(hosts) => restart(world, hosts, World::change_address),
             Fault::Rename(at) => restart(world, &[*at], rename),
             Fault::Wipe(hosts) => restart(world, hosts, World::wipe),

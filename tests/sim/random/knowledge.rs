@@ -14,9 +14,9 @@ pub fn asks_servers(facts: &Facts, at: usize, datacenter: &str) -> bool {
 
 /// Returns whether an answer has a dead instance, or lacks a healthy one. A healthy one that the leader does not reach
 /// may be missing: gossip cannot tell it from a dead one, and the status then says that it has failed.
-pub fn is_wrong(facts: &Facts, at: usize, datacenter: &str, answer: &Answer) -> bool {
-    let healthy: Vec<usize> =
-        facts.agents(datacenter).filter(|host| facts.hosts[*host].is_healthy()).collect();
+/// `hosts` are those with an instance of the name.
+pub fn is_wrong(facts: &Facts, at: usize, hosts: &[usize], answer: &Answer) -> bool {
+    let healthy: Vec<usize> = hosts.iter().copied().filter(|host| facts.hosts[*host].is_healthy()).collect();
     let is_dead = |address: &Ipv4Addr| !healthy.iter().any(|host| facts.hosts[*host].address == *address);
     let is_missing = |host: &usize| {
         facts.is_member(*host)
@@ -128,4 +128,19 @@ pub fn can_forward(before: &Facts, facts: &Facts, at: usize, datacenter: &str) -
         && servers().all(|server| before.hosts[server].responds == facts.hosts[server].responds)
         && running().all(is_usable)
         && running().all(|server| facts.hosts[server].datacenter != *own || facts.has_rpc(at, server))
+}
+
+/// Returns whether an agent and one other member are all that is left of at least six. They then probe the dead ones slowly.
+pub fn is_one_of_two_survivors(facts: &Facts, at: usize) -> bool {
+    facts.reached_members(at).count() == 2 && facts.agents(&facts.hosts[at].datacenter).count() >= 6
+}
+
+/// Returns the known defect for which the only server of a datacenter keeps the instance of a host in current answers.
+pub fn only_server_defect(facts: &Facts, host: usize) -> Option<Exception> {
+    let server = facts.only_server(&facts.hosts[host].datacenter)?;
+    let cannot_write = facts.hosts[server].has_hanging_disk || facts.hosts[server].is_disk_exhausted;
+    Exception::first([
+        (facts.hosts[server].responds && cannot_write, Exception::OnlyServerCannotWrite),
+        (host != server && facts.is_mute(server), Exception::OnlyServerIsMute),
+    ])
 }

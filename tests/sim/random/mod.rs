@@ -8,6 +8,7 @@ mod clients;
 mod expected;
 mod external;
 mod facts;
+mod failover;
 mod fault;
 mod followers;
 pub mod health_history;
@@ -25,8 +26,11 @@ mod secondary;
 mod services;
 mod setup;
 pub mod sizes;
+mod small;
+mod solo;
 mod states;
 mod storm;
+mod stranded;
 mod tokens;
 mod trial;
 pub mod verdict;
@@ -34,13 +38,26 @@ mod watch;
 
 use fastrand::Rng;
 
-use self::{fault::Fault, setup::Setup, trial::Trial};
+use self::{
+    fault::Fault,
+    setup::Setup,
+    small::{reboot_beside_fault, single_server},
+    trial::Trial,
+};
 use crate::{
     simulator::seed,
     world::{PRIMARY, Size},
 };
 
-scenarios![faults: 0..choice::KINDS as u64, storm: 0..2, short_storm_in_one_datacenter: 0..4, mass_failure: 0..2, blocked_connections: 0..2];
+scenarios![
+    faults: 0..choice::KINDS as u64,
+    storm: 0..2,
+    short_storm_in_one_datacenter: 0..4,
+    mass_failure: 0..2,
+    blocked_connections: 0..2,
+    single_server: small::SINGLE_SERVER_SEEDS,
+    reboot_beside_fault: small::REBOOT_SEEDS,
+];
 
 const TWO_DATACENTERS: &[Size] = &[(3, 2), (3, 1)];
 

@@ -1,4 +1,4 @@
-//! The rules for each answer to a query for `web`. They have no I/O. An answer that is not the truth must have an
+//! The rules for each answer to a query for `web` or `solo`. They have no I/O. An answer that is not the truth must have an
 //! [`Exception`].
 //!
 //! 1. An agent with a replica never fails.
@@ -17,8 +17,8 @@ use hickory_proto::op::ResponseCode;
 use super::{
     facts::{Facts, Reach, Role},
     knowledge::{
-        asks_servers, can_forward, gossip_obstacle, hears_false_failure, is_wrong, report_obstacle, sees,
-        store_obstacle,
+        asks_servers, can_forward, gossip_obstacle, hears_false_failure, is_one_of_two_survivors, is_wrong,
+        only_server_defect, report_obstacle, sees, store_obstacle,
     },
 };
 use crate::{api::Answer, exceptions::Exception};
@@ -34,10 +34,18 @@ const SERVER_CHANGE: u64 = 15_000;
 /// The milliseconds for which the outdated gossip of a returning member can keep a living host out of stale answers.
 const RUMOR: u64 = 2000;
 
+/// A service in one datacenter.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Name {
+    pub datacenter: String,
+    /// The host of `solo`. `None` for `web`, which runs on every host.
+    pub only_host: Option<usize>,
+}
+
 /// A fault for which some rules do not hold. The numbers are hosts.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Suspension {
-    /// The catalog of this datacenter goes back to an earlier state, as an operator has ordered.
+    /// The catalog of this datacenter is going back to an earlier state. This ends when the operator has finished.
     CatalogGoesBack(String),
     /// This agent starts without its replicas, so it has nothing to answer from.
     LosesReplicas(usize),
@@ -63,8 +71,8 @@ pub struct Model {
     pub suspensions: Vec<Suspension>,
     facts: Facts,
     now: u64,
-    /// The view of each agent for each datacenter.
-    views: BTreeMap<(usize, String), View>,
+    /// The view of each agent for each name.
+    views: BTreeMap<(usize, Name), View>,
     /// The hosts that the catalog may have as failed, each with the time since which its return can be written.
     failed: BTreeMap<usize, Option<u64>>,
     /// The hosts that were in `failed` before the last observation.
@@ -77,11 +85,13 @@ pub struct Model {
     uninformed: BTreeSet<usize>,
 }
 
-/// What one agent knows of one datacenter.
+/// What one agent knows of one name.
 #[derive(Default)]
 struct View {
     /// Whether it has answered from its present data.
     has_answered: bool,
+    /// Whether it has restarted, and has given only stale answers since.
+    is_from_disk: bool,
     /// The last time at which a forwarded query could fail.
     lacked_server_at: Option<u64>,
     /// The last time at which it was a server whose own catalog may have lagged.
@@ -123,6 +133,8 @@ struct Instance {
     /// Whether the host has restarted, and has had no gossip with the agent since. Another member can then pass that start
     /// on as news, even after the host has died again.
     has_unseen_start: bool,
+    /// Whether its host has booted, and the agent has not had to answer with it since.
+    has_booted: bool,
     /// Whether its host was frozen or cut off before the agent had to know of the death. The agent then leaves it out
     /// because of its host, and may take it back with that host.
     was_hidden: bool,
@@ -147,17 +159,36 @@ struct Observer {
     blindness: Option<Exception>,
 }
 
+impl Name {
+    pub fn web(datacenter: &str) -> Name {
+        Name { datacenter: datacenter.into(), only_host: None }
+    }
+
+    /// Returns the domain name.
+    pub fn text(&self) -> String {
+        let service = if self.only_host.is_some() { "solo" } else { "web" };
+        format!("{service}.service.{}.consul.", self.datacenter)
+    }
+
+    /// Returns the hosts that have an instance.
+    fn hosts(&self, facts: &Facts) -> Vec<usize> {
+        self.only_host.map_or_else(|| facts.agents(&self.datacenter).collect(), |host| vec![host])
+    }
+}
+
 impl Model {
     /// Starts with a world in which all agents have had the right answers for some time.
-    pub fn new(now: u64, facts: Facts) -> Model {
+    pub fn new(now: u64, facts: Facts, names: &[Name]) -> Model {
         let mut views = BTreeMap::<_, View>::new();
         for at in 0..facts.hosts.len() {
-            for (host, of_host) in facts.hosts.iter().enumerate() {
-                let view = views.entry((at, of_host.datacenter.clone())).or_default();
+            for name in names {
+                let view = views.entry((at, name.clone())).or_default();
                 view.has_answered = true;
-                let may_be_unsaved = !facts.servers(&of_host.datacenter).any(|server| server == at);
-                view.instances
-                    .insert(of_host.address, Instance { host, may_be_unsaved, ..Instance::default() });
+                let may_be_unsaved = !facts.servers(&name.datacenter).any(|server| server == at);
+                for host in name.hosts(&facts) {
+                    let instance = Instance { host, may_be_unsaved, ..Instance::default() };
+                    view.instances.insert(facts.hosts[host].address, instance);
+                }
             }
         }
         Model {
@@ -187,8 +218,8 @@ impl Model {
         let before = std::mem::replace(&mut self.facts, facts);
         self.now = now;
         let mut views = std::mem::take(&mut self.views);
-        for ((at, datacenter), view) in &mut views {
-            self.follow_view(view, *at, datacenter, &before);
+        for ((at, name), view) in &mut views {
+            self.follow_view(view, *at, name, &before);
         }
         self.views = views;
     }
@@ -211,9 +242,10 @@ impl Model {
         self.missed.retain(|at| self.failed.contains_key(at));
     }
 
-    fn follow_view(&self, view: &mut View, at: usize, datacenter: &str, before: &Facts) {
+    fn follow_view(&self, view: &mut View, at: usize, name: &Name, before: &Facts) {
         let facts = &self.facts;
-        for host in facts.agents(datacenter) {
+        let datacenter = name.datacenter.as_str();
+        for host in name.hosts(facts) {
             view.instances.entry(facts.hosts[host].address).or_insert(Instance {
                 host,
                 missing_excuse: Some(Exception::ChangeOnItsWay),
@@ -301,6 +333,8 @@ impl Model {
                 (has_agent && instance.may_lack_write, Exception::WrittenFailure),
             ]))
         };
+        let follows_servers = || facts.reach_of(at, &facts.hosts[host].datacenter) != Reach::None;
+        let obstacle = only_server_defect(facts, host).filter(|_| follows_servers()).or(obstacle);
         let is_dead = !(is_healthy || has_agent && facts.hosts[host].is_starting);
         follow(&mut instance.dead_since, now, is_judged && is_dead);
         follow(&mut instance.knowable_since, now, is_judged && is_dead && obstacle.is_none());
@@ -360,6 +394,7 @@ impl Model {
                 may_be_unsaved: true,
                 missing_excuse: instance.missing_excuse.or(is_new.then_some(Exception::ChangeOnItsWay)),
                 has_unseen_start: true,
+                has_booted: has_booted || instance.has_booted,
                 may_lack_write: instance.may_lack_write,
                 cut_off_at: instance.cut_off_at,
                 ..Instance::default()
@@ -368,6 +403,7 @@ impl Model {
         let doubted = self.doubted_near(at);
         for (_, view) in self.views.iter_mut().filter(|((agent, _), _)| *agent == at) {
             view.has_answered &= !loses_replicas;
+            view.is_from_disk = true;
             (view.wrong, view.lacked_server_at) = (None, Some(self.now));
             for instance in view.instances.values_mut() {
                 // Its data on disk may lack the last changes, and its gossip starts from nothing.
@@ -394,8 +430,10 @@ impl Model {
         let (facts, datacenter) = (&self.facts, &self.facts.hosts[at].datacenter);
         let is_near =
             |other: &usize| *other != at && facts.hosts[*other].responds && facts.has_gossip(at, *other);
-        let views =
-            facts.agents(datacenter).filter(is_near).map(|other| &self.views[&(other, datacenter.clone())]);
+        let views = facts
+            .agents(datacenter)
+            .filter(is_near)
+            .map(|other| &self.views[&(other, Name::web(datacenter))]);
         let is_doubted =
             |instance: &&Instance| instance.undisturbed_since.is_none_or(|since| self.now < since + RETURN);
         views
@@ -403,6 +441,15 @@ impl Model {
             .filter(is_doubted)
             .map(|instance| instance.host)
             .collect()
+    }
+
+    /// Returns whether an agent may still answer for a datacenter from a replica that was read from a disk. A client agent gets
+    /// the data of other datacenters from its servers, so their disks count too.
+    pub fn may_answer_from_disk(&self, at: usize, datacenter: &str) -> bool {
+        let is_from_disk = |agent: usize| self.views[&(agent, Name::web(datacenter))].is_from_disk;
+        let host = &self.facts.hosts[at];
+        let uses_servers = host.role == Role::ClientAgent && host.datacenter != datacenter;
+        is_from_disk(at) || uses_servers && self.facts.servers(&host.datacenter).any(is_from_disk)
     }
 
     /// Notes that a frozen agent has continued. Its host was alive then, even if it has stopped before the next observation.
@@ -414,12 +461,13 @@ impl Model {
     }
 
     /// Judges an answer by the rules 1 to 3. `None` means that the agent has not responded in time.
-    pub fn judge(&mut self, at: usize, datacenter: &str, answer: Option<&Answer>) -> Result<(), Violation> {
+    pub fn judge(&mut self, at: usize, name: &Name, answer: Option<&Answer>) -> Result<(), Violation> {
         let (facts, now) = (&self.facts, self.now);
-        let view = self.views.get_mut(&(at, datacenter.into())).expect("the datacenter exists");
+        let datacenter = name.datacenter.as_str();
+        let view = self.views.get_mut(&(at, name.clone())).expect("the name exists");
         let usable =
             answer.filter(|answer| matches!(answer.code, ResponseCode::NoError | ResponseCode::NXDomain));
-        let is_wrong = usable.is_none_or(|answer| is_wrong(facts, at, datacenter, answer));
+        let is_wrong = usable.is_none_or(|answer| is_wrong(facts, at, &name.hosts(facts), answer));
         let is_passed_on = is_wrong
             && !self.suspensions.contains(&Suspension::LacksRights(at))
             && usable.is_some_and(|answer| !answer.is_stale)
@@ -433,15 +481,16 @@ impl Model {
         view.wrong = is_wrong.then(|| Wrong {
             since,
             is_passed_on,
-            text: format!("host {at} returns {answer:?} for {datacenter}"),
+            text: format!("host {at} returns {answer:?} for {}", name.text()),
         });
         let has_responded = answer.is_some();
         let Some(answer) = usable else {
             return self
-                .failure_excuse(at, datacenter, has_responded)
+                .failure_excuse(at, name, has_responded)
                 .map(Exception::count)
                 .ok_or(Violation::Fails);
         };
+        view.is_from_disk &= answer.is_stale;
         view.has_answered |= !answer.is_stale && !self.suspensions.contains(&Suspension::LosesReplicas(at));
 
         // A stale answer keeps all failed hosts if no other would remain, because its agent may be the one that is cut off.
@@ -467,14 +516,23 @@ impl Model {
             if is_present == (host.address == *address && host.is_healthy()) {
                 continue;
             }
+            let is_neighbour = facts.hosts[at].datacenter == datacenter;
+            let has_agent = host.address == *address && host.responds;
+            // The only instance of a name never has a living one beside it. The last resort neither overrides its failed
+            // check, nor brings it back.
+            let may_be_kept = name.only_host.is_none() || !has_agent && !instance.is_gone;
             excuses.push(if !is_present {
-                instance.excuse_absence(now, answer.is_stale).ok_or(Violation::Misses(*address))?
-            } else if is_last_resort {
+                let lacks_quorum = is_neighbour && facts.majority(datacenter).is_empty();
+                instance
+                    .excuse_absence(now, answer.is_stale, lacks_quorum)
+                    .ok_or(Violation::Misses(*address))?
+            } else if is_last_resort && may_be_kept {
                 instance.knowable_since = None;
                 instance.is_gone = false;
                 *instance.dead_excuse.insert(Exception::LastResort)
             } else {
-                instance.excuse_presence(now, *address, answer.is_stale, may_be_older)?
+                let probes_slowly = is_neighbour && !has_agent && is_one_of_two_survivors(facts, at);
+                instance.excuse_presence(now, *address, answer.is_stale, may_be_older, probes_slowly)?
             });
         }
         // An answer counts once for each exception that it needs.
@@ -483,12 +541,14 @@ impl Model {
     }
 
     /// Returns why rule 1 does not apply to an agent that has failed to answer.
-    fn failure_excuse(&self, at: usize, datacenter: &str, has_responded: bool) -> Option<Exception> {
-        let (view, host) = (&self.views[&(at, datacenter.into())], &self.facts.hosts[at]);
+    fn failure_excuse(&self, at: usize, name: &Name, has_responded: bool) -> Option<Exception> {
+        let view = &self.views[&(at, name.clone())];
+        let host = &self.facts.hosts[at];
         let lacks_server = view.lacked_server_at.is_some_and(|time| self.now < time + SERVER_CHANGE);
         let servers_lose_replicas =
             self.facts.servers(&host.datacenter).any(|server| self.has(Suspension::LosesReplicas(server)));
-        let cannot_ask = asks_servers(&self.facts, at, datacenter) && (lacks_server || servers_lose_replicas);
+        let cannot_ask =
+            asks_servers(&self.facts, at, &name.datacenter) && (lacks_server || servers_lose_replicas);
         Exception::first([
             (!view.has_answered, Exception::LosesReplicas),
             (self.has(Suspension::LacksRights(at)), Exception::LacksRights),
@@ -499,10 +559,11 @@ impl Model {
 
     /// Returns an answer that has been wrong for 30 s, and that the status of this agent must explain by rule 4.
     pub fn long_wrong_answer(&self, at: usize) -> Option<&str> {
-        self.views.iter().find_map(|((agent, datacenter), view)| {
+        self.views.iter().find_map(|((agent, name), view)| {
             let wrong = view.wrong.as_ref().filter(|wrong| wrong.since + LIMIT <= self.now)?;
-            let origin =
-                || self.facts.servers(datacenter).find(|server| self.facts.reach(*server) == Reach::Full);
+            let origin = || {
+                self.facts.servers(&name.datacenter).find(|server| self.facts.reach(*server) == Reach::Full)
+            };
             let responsible = if wrong.is_passed_on { origin()? } else { *agent };
             (responsible == at).then_some(wrong.text.as_str())
         })
@@ -516,6 +577,7 @@ impl Instance {
         if has_lasted(self.undisturbed_since, now, LIMIT) {
             if is_present || has_lasted(self.connected_since, now, LIMIT) {
                 self.missing_excuse = None;
+                self.has_booted = false;
             } else if self.missing_excuse.is_some_and(|excuse| excuse != Exception::OldStoredReplica) {
                 self.missing_excuse = Some(Exception::NoWorkingServers);
             }
@@ -532,7 +594,10 @@ impl Instance {
     }
 
     /// Returns why an answer may lack this healthy instance.
-    fn excuse_absence(&self, now: u64, is_stale: bool) -> Option<Exception> {
+    fn excuse_absence(&self, now: u64, is_stale: bool, lacks_quorum: bool) -> Option<Exception> {
+        if self.has_booted && lacks_quorum && self.missing_excuse == Some(Exception::NoWorkingServers) {
+            return Some(Exception::BootWithoutQuorum);
+        }
         let is_rumored = is_stale && self.rumored_at.is_some_and(|time| now < time + RUMOR);
         self.missing_excuse.or(is_rumored.then_some(Exception::OutdatedGossip))
     }
@@ -544,6 +609,7 @@ impl Instance {
         address: Ipv4Addr,
         is_stale: bool,
         may_be_older: bool,
+        probes_slowly: bool,
     ) -> Result<Exception, Violation> {
         // A lagging server that loses its leader has only its own catalog, and must say so.
         let lacks_mark = self.return_excuse == Some(Exception::NoWorkingServers) && !is_stale;
@@ -551,7 +617,8 @@ impl Instance {
             return Err(Violation::BringsBack(address));
         }
         if has_lasted(self.knowable_since, now, LIMIT) {
-            return Err(Violation::KeepsDead(address));
+            let is_only_late = probes_slowly && is_stale && !has_lasted(self.knowable_since, now, 2 * LIMIT);
+            return is_only_late.then_some(Exception::TwoSurvivors).ok_or(Violation::KeepsDead(address));
         }
         if self.is_gone {
             return Ok(Exception::ClientLosesOtherDatacenter);

@@ -1,7 +1,7 @@
 //! Shows that each judge can fail. A case breaks a running datacenter without informing the judges, or gives one of them
 //! a false claim, and its run must end with that judge's message.
 
-use std::{fs, time::Duration};
+use std::{fs, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use hickory_proto::op::ResponseCode;
 
@@ -11,6 +11,7 @@ use super::{
     clients::{Client, Kept, Round},
     expected::check_answer,
     facts::Facts,
+    fault::Fault,
     followers::{Kind, check_followers},
     model::Suspension,
     parents::check_parents_of,
@@ -19,6 +20,11 @@ use super::{
     repeats, replicas, reports, services,
     setup::Setup,
     sizes::Sizes,
+    small::{
+        fixed_seeds_kill_a_single_server_whose_service_has_a_failover,
+        fixed_seeds_reboot_each_kind_of_agent_beside_a_second_fault,
+    },
+    solo::{self, Placement},
     states::check_states,
     trial::{Trial, check_round, check_sizes, clients},
     verdict::{check_green, check_lasting_faults},
@@ -36,7 +42,12 @@ use crate::{
     world::{PRIMARY, World},
 };
 
-scenarios![each_judge_rejects_a_bad_case: 0..CASES.len() as u64, bad_case: 0..0];
+scenarios![
+    each_judge_rejects_a_bad_case: 0..(CASES.len() + SMALL_CASES.len()) as u64,
+    bad_case: 0..0,
+    fixed_seeds_kill_a_single_server_whose_service_has_a_failover,
+    fixed_seeds_reboot_each_kind_of_agent_beside_a_second_fault,
+];
 
 /// The client agent. The hosts before it are the servers.
 const CLIENT: usize = 3;
@@ -168,9 +179,9 @@ const CASES: &[Case] = &[
         Chore::Sources { recorded: Recorded::start(), pods: 2, has_container: false }.finish(trial.world);
     }),
     // This prefix gives each write a wrong index to compare with.
-    ("refused a swap", |trial| check_client(trial.world, "key?cas=1&", |client| client.write(true))),
+    ("refused a swap", |trial| check_client(trial, "key?cas=1&", |client| client.write(true))),
     ("is not linearizable", |trial| {
-        check_client(trial.world, "round", |client| {
+        check_client(trial, "round", |client| {
             client.write(false);
             client.api.put("/v1/kv/round/key", "999").unwrap();
             client.read("key");
@@ -192,7 +203,7 @@ const CASES: &[Case] = &[
         external.check_steady(trial.world, false);
     }),
     ("for the service fixed", |trial| {
-        check_client(trial.world, "round", |client| {
+        check_client(trial, "round", |client| {
             client.api.put("/v1/catalog/deregister", r#"{"Node": "fixed"}"#).unwrap();
             sleep(1);
             client.query();
@@ -219,10 +230,87 @@ const CASES: &[Case] = &[
             world.start(at);
         });
     }),
+    // A stale denial needs a restart.
+    ("is_stale: true } for the service fixed", |trial| {
+        trial.world.api(0).put("/v1/catalog/deregister", r#"{"Node": "fixed"}"#).unwrap();
+        sleep(1);
+        trial.world.cut_off(&[CLIENT]);
+        sleep(10);
+        check_client(trial, "round", |client| {
+            client.api = client.others[CLIENT];
+            client.query();
+        });
+    }),
+    // A reboot beside a second fault does not excuse a missing instance while there is a quorum.
+    ("breaks a rule, Misses", |trial| {
+        let faults = [Fault::Boot(CLIENT, 1), Fault::Kill(vec![2]), Fault::ShutDown(CLIENT, 0)];
+        trial.begin_faults(&Round::new(), &faults, &[None, None, None], &mut fastrand::Rng::new());
+        sleep(3);
+        hide_instance(trial.world);
+        sleep(50);
+    }),
 ];
 
+/// The cases for two datacenters, each with one server and one client agent. The servers 0 and 2 run `solo`.
+const SMALL_CASES: &[Case] = &[
+    ("solo.service.dc1.consul. breaks a rule, Misses", |trial| {
+        trial.world.api(0).put("/v1/agent/service/maintenance/solo?enable=true", "").unwrap();
+        sleep(5);
+    }),
+    ("solo.service.dc1.consul. breaks a rule, KeepsDead", |trial| {
+        trial.world.api(0).put("/v1/agent/check/deregister/service:solo", "").unwrap();
+        services::set_running(trial.world.api(0), false);
+        sleep(40);
+    }),
+    ("breaks the failover rule", |trial| {
+        delete_failover(trial.world);
+        services::set_running(trial.world.api(0), false);
+        sleep(15);
+    }),
+    // The name must not leave a healthy local instance.
+    ("breaks the failover rule", |trial| {
+        let resolver = r#"{"Kind": "service-resolver", "Name": "solo", "Meta": {"lictor-dns": "true"},
+            "Redirect": {"Datacenter": "dc2"}}"#;
+        trial.world.api(0).put("/v1/config", resolver).unwrap();
+        sleep(15);
+    }),
+    ("waiting for solo at dc2-s1", |trial| {
+        delete_failover(trial.world);
+        solo::check_failover(trial.world, 0, 2);
+    }),
+    // Answers are judged again after a restore.
+    ("web.service.dc1.consul. breaks a rule, KeepsDead", |trial| {
+        restore(trial, &Round::new());
+        pass_check_for_good(trial.world, 1);
+        services::set_running(trial.world.api(1), false);
+        sleep(40);
+    }),
+    // Writes are judged again after a restore.
+    ("is missing in", |trial| {
+        let round = Round::new();
+        let snapshot = restore(trial, &round);
+        let client = clients(trial.world, &trial.watch, &round, &[], &mut fastrand::Rng::new()).remove(1);
+        thread::scope(|scope| {
+            scope.spawn(|| client.work());
+            while round.kept.lock().unwrap().is_empty() {
+                sleep(1);
+            }
+            round.is_over.store(true, Relaxed);
+        });
+        trial.world.restore(0, &snapshot);
+        // An empty folder cannot be listed.
+        trial.world.wait("a key", |world| world.api(0).put("/v1/kv/kept/other", "1"));
+        check_round(trial.world, &round);
+    }),
+];
+
+/// Returns the case whose number is the seed.
+fn case() -> Case {
+    [CASES, SMALL_CASES].concat()[seed() as usize]
+}
+
 fn each_judge_rejects_a_bad_case() {
-    let (expected, _) = CASES[seed() as usize];
+    let (expected, _) = case();
     let folder = Folder::new();
     let output =
         runner::child("random::rejections::bad_case", seed(), 0, &folder.join("run")).output().unwrap();
@@ -234,11 +322,15 @@ fn each_judge_rejects_a_bad_case() {
 /// Runs the case whose number is the seed.
 fn bad_case() {
     let followers = vec![Kind::BlockingQueries, Kind::Grpc];
-    let setup =
-        Setup { sizes: vec![(3, 1)], is_invited: true, has_records: true, followers, ..Setup::default() };
-    Trial::run(&Setup { has_external_checks: true, ..setup }, |mut trial| {
+    let invited = Setup { is_invited: true, ..Setup::default() };
+    let setup = if seed() < CASES.len() as u64 {
+        Setup { sizes: vec![(3, 1)], has_records: true, has_external_checks: true, followers, ..invited }
+    } else {
+        Setup { sizes: vec![(1, 1), (1, 1)], solo: Some(Placement::FirstServer), ..invited }
+    };
+    Trial::run(&setup, |mut trial| {
         trial.world.deadline = Duration::from_secs(5);
-        CASES[seed() as usize].1(&mut trial);
+        case().1(&mut trial);
     });
 }
 
@@ -247,11 +339,25 @@ fn sleep(secs: u64) {
 }
 
 /// Lets one client act, and judges what it has seen. Its keys start with `prefix`.
-fn check_client(world: &mut World, prefix: &str, act: fn(&mut Client)) {
+fn check_client(trial: &mut Trial, prefix: &str, act: fn(&mut Client)) {
     let mut round = Round::new();
     round.prefix = prefix.into();
-    act(&mut clients(world, &round, &[], &mut fastrand::Rng::with_seed(0))[0]);
-    check_round(world, &round, &[]);
+    act(&mut clients(trial.world, &trial.watch, &round, &[], &mut fastrand::Rng::with_seed(0))[0]);
+    check_round(trial.world, &round);
+}
+
+/// Restores the primary datacenter as a seed does, and returns the snapshot.
+fn restore(trial: &mut Trial, round: &Round) -> Vec<u8> {
+    let fault = Fault::Restore(0);
+    let snapshot = fault.prepare(trial.world).unwrap();
+    round.losing.lock().unwrap().push(PRIMARY.into());
+    trial.watch.set_suspensions(fault.suspensions(trial.world));
+    trial.begin_faults(round, &[fault], &[Some(snapshot.clone())], &mut fastrand::Rng::new());
+    snapshot
+}
+
+fn delete_failover(world: &World) {
+    world.api(0).send("DELETE", "/v1/config/service-resolver/solo", "").unwrap();
 }
 
 fn hide_instance(world: &World) {
@@ -274,7 +380,13 @@ fn register_flux(world: &World, at: usize) {
 }
 
 fn unwritten_key() -> Kept {
-    Kept { datacenter: PRIMARY.into(), list: "/v1/kv/?keys", name: "unwritten".into(), time: now() }
+    Kept {
+        datacenter: PRIMARY.into(),
+        list: "/v1/kv/?keys",
+        name: "unwritten".into(),
+        time: now(),
+        may_be_lost: false,
+    }
 }
 
 fn accessor_of_root(world: &World) -> String {

@@ -71,6 +71,7 @@ pub fn accept() {
     }
 }
 
-fn address(agent: Api) -> SocketAddr {
+/// Returns the address of the listener on the host of an agent.
+pub fn address(agent: Api) -> SocketAddr {
     (LOOPBACK, 9000 + u16::from(agent.0.octets()[3])).into()
 }

@@ -7,6 +7,7 @@ use super::{
     external,
     followers::{GRPC_CONFIG, Kind},
     parents, records, secondary, services,
+    solo::{self, Placement},
 };
 use crate::{
     exceptions::Exception,
@@ -31,6 +32,8 @@ pub struct Setup {
     pub has_external_checks: bool,
     /// Whether a name has the instances of all datacenters, and also the failing ones.
     pub has_policy: bool,
+    /// Where the service `solo` runs. It needs invited hosts in two datacenters.
+    pub solo: Option<Placement>,
     pub has_reloads: bool,
     pub changes_key: bool,
     pub removes_host: bool,
@@ -69,7 +72,25 @@ impl Setup {
         };
         // These choices leave the other ones of a seed as they are. A change of the secrets would replace a key of `lictor keyring`.
         let choice = (is_invited && !setup.changes_key).then(|| random.clone().fork().u8(..6));
-        Setup { removes_host: choice == Some(0), rotates: choice == Some(1), ..setup }
+        let solo = match crate::simulator::seed() % 8 {
+            _ if !is_invited || setup.sizes.len() == 1 => None,
+            0 => Some(Placement::FirstServer),
+            4 => Some(Placement::FirstClientAgent),
+            _ => None,
+        };
+        Setup { removes_host: choice == Some(0), rotates: choice == Some(1), solo, ..setup }
+    }
+
+    /// Selects a setup as a new user has it: exactly these two datacenters, invited hosts, and the service `solo`.
+    pub fn select_small(random: &mut Rng, sizes: &[Size]) -> Setup {
+        let placement = if random.bool() { Placement::FirstServer } else { Placement::FirstClientAgent };
+        Setup {
+            sizes: sizes.to_vec(),
+            is_invited: true,
+            has_automatic_certificates: false,
+            solo: Some(placement),
+            ..Setup::select(random, sizes, true)
+        }
     }
 
     /// Starts the datacenters, and runs a test with them and with their sources.
@@ -96,6 +117,8 @@ impl Setup {
         config.extend((self.is_signed && parents::can_sign(host)).then(|| parents::configure(host)));
         let checks_hosts = self.has_external_checks && host.is_server && host.datacenter == PRIMARY;
         config.extend(checks_hosts.then(external::configure));
+        let runs_solo = self.solo.is_some_and(|placement| placement.includes(host));
+        config.extend(runs_solo.then(|| solo::configure(host)));
         host.config = config.join("\n");
         if self.has_records {
             records::configure(host);

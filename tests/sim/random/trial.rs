@@ -21,7 +21,9 @@ use super::{
     services,
     setup::Setup,
     sizes::Sizes,
+    solo,
     states::check_states,
+    stranded,
     tokens::User,
     verdict::{check_green, check_lasting_faults},
     watch::Watch,
@@ -39,6 +41,8 @@ pub struct Trial<'a> {
     pub secondary: Secondary,
     pub followers: Vec<Follower>,
     pub external: Option<External>,
+    /// The hosts of the service `solo`.
+    solo_hosts: Vec<usize>,
     setup: &'a Setup,
     chores: Vec<Chore>,
 }
@@ -46,6 +50,8 @@ pub struct Trial<'a> {
 /// The milliseconds for which a fault lasts at least, so that the rules with a limit apply.
 const FAULT_MIN: u64 = LIMIT + 12_000;
 const CHORE_PAUSE: Duration = Duration::from_secs(4);
+/// The time in which a catalog that has gone back reaches the other agents.
+const REPLICATION_TIME: Duration = Duration::from_secs(2);
 
 impl Trial<'_> {
     /// Starts the datacenters and the judges, and runs a test.
@@ -58,6 +64,7 @@ impl Trial<'_> {
                 let api = world.api(world.servers(&datacenter)[0]);
                 world.wait("a fixed service", |_| api.put("/v1/catalog/register", FIXED));
             }
+            let solo_hosts = setup.solo.map(|placement| solo::start(world, placement)).unwrap_or_default();
             let external = setup.has_external_checks.then(|| External::start(world));
             check_members(world);
             check_replicas(world);
@@ -71,7 +78,8 @@ impl Trial<'_> {
                 "the hosts are {:?}",
                 Vec::from_iter(world.hosts.iter().map(|host| &host.name).enumerate())
             ));
-            test(Trial { watch: Watch::start(world), world, secondary, followers, external, setup, chores });
+            let watch = Watch::start(world, &solo_hosts);
+            test(Trial { watch, world, secondary, followers, external, solo_hosts, setup, chores });
         });
     }
 
@@ -102,9 +110,10 @@ impl Trial<'_> {
         let snapshots: Vec<_> = faults.iter().map(|fault| fault.prepare(self.world)).collect();
 
         let round = Round::new();
+        round.losing.lock().unwrap().clone_from(&losing);
         let mut chores = std::mem::take(&mut self.chores);
         thread::scope(|scope| {
-            for client in clients(self.world, &round, faults, &mut random) {
+            for client in clients(self.world, &self.watch, &round, faults, &mut random) {
                 scope.spawn(|| client.work());
             }
             for chore in &mut chores {
@@ -121,6 +130,7 @@ impl Trial<'_> {
             self.world.wait("first writes", has_writes);
             self.watch.set_suspensions(suspensions);
             self.begin_faults(&round, faults, &snapshots, &mut random);
+            self.check_in_faults(&round, faults, &mut random);
             round.is_resting.store(false, Relaxed);
             self.heal(faults);
             round.is_over.store(true, Relaxed);
@@ -129,6 +139,10 @@ impl Trial<'_> {
         let world = self.world;
         chores.iter_mut().for_each(|chore| chore.finish(world));
         check_followers(world, &self.followers);
+        random.shuffle(&mut self.solo_hosts);
+        if let [host, other] = self.solo_hosts[..] {
+            solo::check_failover(world, host, other);
+        }
         if let Some(external) = &mut self.external {
             external.check_change(world);
             external.check_steady(world, !losing.is_empty());
@@ -136,7 +150,7 @@ impl Trial<'_> {
         goes_back.then(|| self.secondary.forget());
         check_secondary(world, &self.secondary);
         check_replicas(world);
-        let kept = check_round(world, &round, &losing);
+        let kept = check_round(world, &round);
         if self.setup.is_signed {
             check_parents(world);
         }
@@ -152,8 +166,8 @@ impl Trial<'_> {
         check_sizes(world, &sizes);
     }
 
-    /// Begins the faults, and checks what must work while they last.
-    fn begin_faults(
+    /// Begins the faults. A catalog that has gone back is judged again afterwards.
+    pub fn begin_faults(
         &mut self,
         round: &Round,
         faults: &[Fault],
@@ -166,11 +180,26 @@ impl Trial<'_> {
         for (fault, snapshot) in faults.iter().zip(snapshots).rev() {
             fault.begin(world, snapshot.as_deref());
         }
+        if faults.iter().any(|fault| fault.loses_writes(world).is_some()) {
+            thread::park_timeout(REPLICATION_TIME);
+            round.losing.lock().unwrap().clear();
+            self.watch.end_losses();
+        }
+    }
+
+    /// Checks what must work while the faults last.
+    fn check_in_faults(&mut self, round: &Round, faults: &[Fault], random: &mut Rng) {
+        let world = &mut *self.world;
         if Exception::StormJudgesOnlyAnswers.excuses(matches!(faults, [Fault::Storm(_)])) {
             return;
         }
         let end = now() + FAULT_MIN;
         let lasts = faults.iter().any(Fault::lasts);
+        let stopped = stranded::find_suspect(world, faults).filter(|(at, defect)| {
+            round.is_resting.store(true, Relaxed);
+            stranded::stop_if_stranded(world, *at, *defect)
+        });
+        round.is_resting.store(false, Relaxed);
         if lasts && random.bool() {
             let at = faults[0].hampered_host().unwrap_or_else(|| random.usize(..world.hosts.len()));
             say(&format!("{} stops its instance", world.hosts[at].name));
@@ -193,6 +222,9 @@ impl Trial<'_> {
             check_lasting_faults(world, &Vec::from_iter(faults.iter().flat_map(Fault::dead_hosts).copied()));
             replicas::check_current(world);
             replicas::check_stored(world);
+        }
+        if let Some((at, _)) = stopped {
+            world.start(at);
         }
     }
 
@@ -217,13 +249,21 @@ impl Trial<'_> {
 }
 
 /// Returns a client for each agent.
-pub fn clients<'a>(world: &World, round: &'a Round, faults: &[Fault], random: &mut Rng) -> Vec<Client<'a>> {
+pub fn clients<'a>(
+    world: &World,
+    watch: &Watch,
+    round: &'a Round,
+    faults: &[Fault],
+    random: &mut Rng,
+) -> Vec<Client<'a>> {
     let client = |at: usize| {
         let datacenter = world.hosts[at].datacenter.clone();
         // Each datacenter has one busy client.
         let is_busy = at == world.clients(&datacenter)[0];
         Client {
             round,
+            watch: watch.clone(),
+            losing: Vec::new(),
             datacenters: world.datacenters().len(),
             api: world.api(at),
             others: world.agents(&datacenter).into_iter().map(|at| world.api(at)).collect(),
@@ -247,17 +287,15 @@ fn uses_token(faults: &[Fault], user: User) -> bool {
     faults.iter().filter_map(Fault::of_token).any(|fault| fault.user == user)
 }
 
-/// Checks what the clients have seen, except in the datacenters that may lose writes. Returns the writes that were kept.
-pub fn check_round(world: &mut World, round: &Round, losing: &[String]) -> Vec<Kept> {
-    let is_spared = |datacenter: &String| !Exception::CatalogGoesBack.excuses(losing.contains(datacenter));
-    let kept =
-        Vec::from_iter(round.kept.lock().unwrap().drain(..).filter(|write| is_spared(&write.datacenter)));
+/// Checks what the clients have seen. Returns the writes that were kept.
+pub fn check_round(world: &mut World, round: &Round) -> Vec<Kept> {
+    let mut kept = std::mem::take(&mut *round.kept.lock().unwrap());
+    kept.retain(|write| !Exception::CatalogGoesBack.excuses(write.may_be_lost));
     check_kept(world, &kept);
     repeats::check_executed_once(world);
     let wrong_answers = round.wrong_answers.lock().unwrap();
-    assert_eq!(wrong_answers.iter().find(|(datacenter, _)| is_spared(datacenter)), None);
-    let operations: usize =
-        world.datacenters().iter().filter(|dc| is_spared(dc)).map(|dc| round.check_histories(dc)).sum();
+    assert_eq!(wrong_answers.first(), None);
+    let operations: usize = world.datacenters().iter().map(|dc| round.check_histories(dc)).sum();
     assert!(operations > 0, "no client has used a key or a lock");
     say(&format!("{} writes are kept, and {operations} operations are linearizable", kept.len()));
     kept

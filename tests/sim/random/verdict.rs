@@ -136,7 +136,7 @@ pub fn complaints(place: &Place, is_host: impl Fn(&str) -> bool) -> Vec<String> 
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default().into_iter();
     let is_host = |it: &Value| it["Node"].as_str().is_some_and(&is_host);
     let is_real = |check: &Value| {
-        check["CheckID"] == "serfHealth" || ["job", "web"].iter().any(|id| check["ServiceID"] == *id)
+        check["CheckID"] == "serfHealth" || ["job", "solo", "web"].iter().any(|id| check["ServiceID"] == *id)
     };
     let checks = list(&status["Checks"]["Items"]).filter(|it| is_host(it) && is_real(it));
     let servers = list(&status["Servers"]).filter(|it| is_host(it) && it["Alive"] == false);

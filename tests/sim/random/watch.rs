@@ -1,5 +1,5 @@
-//! Asks every agent for `web` in every datacenter once a second, over UDP, and has the model judge the answers. It also
-//! fails the seed if an agent exits by itself.
+//! Asks every agent for `web` and `solo` in every datacenter once a second, over UDP, and has the model judge the answers.
+//! It also fails the seed if an agent exits by itself.
 
 use std::{
     net::Ipv4Addr,
@@ -11,11 +11,12 @@ use hickory_proto::{op::Message, rr::RecordType};
 
 use super::{
     facts::{Facts, Place},
-    model::{Model, Suspension},
-    services, verdict,
+    failover::Failover,
+    model::{Model, Name, Suspension},
+    services, solo, verdict,
 };
 use crate::{
-    api::Answer,
+    api::{Answer, Api},
     exceptions::Exception,
     simulator::{now, program::Program},
     support::{
@@ -32,8 +33,8 @@ pub struct Watch(Arc<Mutex<State>>);
 struct State {
     model: Model,
     agents: Vec<Agent>,
-    /// Each datacenter with the packet that asks for its instances.
-    packets: Vec<(String, Vec<u8>)>,
+    /// Each subject with the packet that asks for it.
+    packets: Vec<(Subject, Vec<u8>)>,
     queries: Vec<Query>,
     /// The times at which a server could lose lines of its audit log.
     troubles: Vec<u64>,
@@ -51,12 +52,22 @@ struct Agent {
     is_invited: bool,
     /// When its status may be read again.
     status_due: u64,
+    /// The host of `solo` in its datacenter.
+    solo_host: Option<usize>,
+    failover: Failover,
+}
+
+/// What a query asks for.
+#[derive(Clone)]
+enum Subject {
+    Instances(Name),
+    Failover,
 }
 
 /// A query that has no response yet.
 struct Query {
     at: usize,
-    datacenter: String,
+    subject: Subject,
     socket: UdpSocket,
     deadline: u64,
 }
@@ -69,7 +80,7 @@ const QUERY_TIMEOUT: u64 = 5000;
 const STATUS_INTERVAL: u64 = 10_000;
 
 impl Watch {
-    pub fn start(world: &World) -> Watch {
+    pub fn start(world: &World, solo_hosts: &[usize]) -> Watch {
         let places = Place::all(world);
         let agent = |place: &Place| Agent {
             place: place.clone(),
@@ -79,15 +90,23 @@ impl Watch {
             boots: place.machine.disk.boots(),
             is_invited: world.hosts[0].is_invited,
             status_due: 0,
+            solo_host: solo_hosts.iter().copied().find(|host| places[*host].datacenter == place.datacenter),
+            failover: Failover::default(),
         };
-        let packet = |datacenter: String| {
-            let query = query_with_edns(&format!("web.service.{datacenter}.consul."), RecordType::A);
-            (datacenter, query.to_vec().unwrap())
-        };
+        let mut names = Vec::from_iter(world.datacenters().iter().map(|datacenter| Name::web(datacenter)));
+        for host in solo_hosts {
+            names.push(Name { datacenter: places[*host].datacenter.clone(), only_host: Some(*host) });
+        }
+        let packet = |name: &str| query_with_edns(name, RecordType::A).to_vec().unwrap();
+        let mut packets =
+            Vec::from_iter(names.iter().map(|name| (Subject::Instances(name.clone()), packet(&name.text()))));
+        if !solo_hosts.is_empty() {
+            packets.push((Subject::Failover, packet(solo::NAME)));
+        }
         let watch = Watch(Arc::new(Mutex::new(State {
-            model: Model::new(now(), Facts::read(&places)),
+            model: Model::new(now(), Facts::read(&places), &names),
             agents: places.iter().map(agent).collect(),
-            packets: world.datacenters().into_iter().map(packet).collect(),
+            packets,
             queries: Vec::new(),
             troubles: Vec::new(),
         })));
@@ -103,6 +122,23 @@ impl Watch {
 
     pub fn set_suspensions(&self, suspensions: Vec<Suspension>) {
         self.state().model.suspensions = suspensions;
+    }
+
+    /// Judges the datacenters again whose catalogs have gone back.
+    pub fn end_losses(&self) {
+        self.state()
+            .model
+            .suspensions
+            .retain(|suspension| !matches!(suspension, Suspension::CatalogGoesBack(_)));
+    }
+
+    /// Returns whether a restart may have left an agent with a stored replica of a datacenter.
+    pub fn may_answer_from_disk(&self, api: Api, datacenter: &str) -> bool {
+        let state = self.state();
+        let at = state.agents.iter().position(|agent| agent.place.api.0 == api.0).expect("the agent exists");
+        let agent = &state.agents[at];
+        let has_just_started = !Arc::ptr_eq(&program(&agent.place), &agent.program);
+        has_just_started || state.model.may_answer_from_disk(at, datacenter)
     }
 
     /// Returns whether all servers ran and had working disks during this time.
@@ -171,6 +207,7 @@ impl State {
             let host = &facts.hosts[at];
             if is_new || !host.responds {
                 self.queries.retain(|query| query.at != at);
+                agent.failover = Failover::default();
             }
             let is_troubled = is_new || !host.responds || host.has_sick_disk || host.is_disk_exhausted;
             if is_troubled && facts.servers(&host.datacenter).any(|server| server == at) {
@@ -184,12 +221,12 @@ impl State {
             if !agent.is_ready || !self.model.facts().hosts[at].responds {
                 continue;
             }
-            for (datacenter, packet) in &self.packets {
+            for (subject, packet) in &self.packets {
                 let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
                 socket.send_to(packet, (agent.place.api.0, 8600).into()).unwrap();
                 self.queries.push(Query {
                     at,
-                    datacenter: datacenter.clone(),
+                    subject: subject.clone(),
                     socket,
                     deadline: now() + QUERY_TIMEOUT,
                 });
@@ -201,20 +238,38 @@ impl State {
     fn receive(&mut self) {
         let mut packet = [0; 1500];
         for query in std::mem::take(&mut self.queries) {
-            let Query { at, datacenter, socket, deadline } = &query;
+            let Query { at, subject, socket, deadline } = &query;
             let answer = socket
                 .try_recv(&mut packet)
                 .map(|length| Answer::of(&Message::from_vec(&packet[..length]).unwrap()));
-            let agent = &self.agents[*at];
             if answer.is_none() && now() < *deadline {
                 self.queries.push(query);
                 continue;
             }
-            if let Err(violation) = self.model.judge(*at, datacenter, answer.as_ref()) {
-                panic!(
-                    "{} breaks a rule, {violation:?}: it returns {answer:?} for {datacenter}",
-                    agent.place.name
-                );
+            self.judge(*at, subject, answer);
+        }
+    }
+
+    fn judge(&mut self, at: usize, subject: &Subject, answer: Option<Answer>) {
+        let Agent { place, solo_host, failover, .. } = &mut self.agents[at];
+        match subject {
+            Subject::Instances(name) => {
+                if let Err(violation) = self.model.judge(at, name, answer.as_ref()) {
+                    panic!(
+                        "the answer of {} for {} breaks a rule, {violation:?}: {answer:?}",
+                        place.name,
+                        name.text()
+                    );
+                }
+                if name.only_host.is_some() {
+                    failover.follow(name.datacenter == place.datacenter, answer);
+                }
+            }
+            Subject::Failover => {
+                let host = solo_host.expect("each datacenter has an instance");
+                if let Err(error) = failover.judge(now(), self.model.facts(), at, host, answer.as_ref()) {
+                    panic!("{} breaks the failover rule: {error}", place.name);
+                }
             }
         }
     }
