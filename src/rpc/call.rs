@@ -163,6 +163,7 @@ impl Client {
 
     /// Returns a client whose calls wait for a restarting server if no other one responds. The agent's own work must
     /// not use it: that is repeated anyway, and heartbeats wait for its result.
+    #[doc(hidden)]
     pub fn awaiting_restart(self) -> Client {
         Client { awaits_restart: true, ..self }
     }
