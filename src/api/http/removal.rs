@@ -2,7 +2,7 @@
 //!
 //! The leader takes them for one request, through its own routes. So each step checks the rights of the caller, and reaches the
 //! datacenter that it concerns. Each can be repeated. The command takes them itself if its datacenter has no leader, or one
-//! before 0.4.0.
+//! before 0.4.0, or if that request is refused: only the blocked paths of its own agent may count.
 
 use std::time::Duration;
 
@@ -14,6 +14,15 @@ use super::status::{Member, Source};
 use lictor_admission::decide::remove::{Ending, Peer, RaftStep, Removal, RemoveError, Traces};
 
 pub const PATH: &str = "/v1/acl/removal/";
+/// The starts of the paths that the steps request.
+pub(crate) const STEP_PATHS: [&str; 6] = [
+    "/v1/acl/host/",
+    "/v1/agent/force-leave/",
+    "/v1/agent/members",
+    "/v1/catalog/deregister",
+    "/v1/catalog/node/",
+    "/v1/operator/raft/",
+];
 
 /// One attempt of a removal.
 pub struct Attempt<'a, S> {

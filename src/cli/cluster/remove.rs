@@ -55,7 +55,7 @@ const SERVER: &str = "A server knows all secrets: its data directory has all tok
 If a stranger may have read them, run `sudo lictor rotate`.";
 
 /// Time for which a removal is repeated, for example during an election.
-const RETRY_TIME: Duration = Duration::from_secs(30);
+const RETRY_TIME: Duration = Duration::from_secs(20);
 /// Longest wait for a change of the gossip key. It goes on without the command.
 const KEY_WAIT: Duration = Duration::from_secs(25);
 /// Time limit for the response of another datacenter.
@@ -138,12 +138,11 @@ async fn ask_leader(attempt: &Attempt<'_, Client>) -> Result<Removed, StepError>
     let failed = |error| StepError(Client::status(&error), error.to_string());
     let response =
         client.send(request.with_any("repeated", is_repeated.then_some("1"))).await.map_err(failed)?;
+    let has_no_leader = response.error_kind.as_deref() == Some(ErrorKind::NoLeader.as_str());
     match response.code {
         200 => response.read().map_err(failed),
         400 => Err(StepError(hyper::StatusCode::BAD_REQUEST, response.text())),
-        code if code == 404 || response.error_kind.as_deref() == Some(ErrorKind::NoLeader.as_str()) => {
-            attempt.run().await
-        }
+        code if matches!(code, 403 | 404) || has_no_leader => attempt.run().await,
         code => Err(failed(client.refusal(code, response.text()))),
     }
 }

@@ -2,18 +2,22 @@
 
 use hyper::StatusCode;
 
-use crate::http::{response::HttpError, settings::Settings};
+use crate::http::{removal, response::HttpError, settings::Settings};
 
 /// This text is Consul's.
 const BLOCKED: &str = "Endpoint is blocked by agent configuration";
 
 /// Returns an error if the path is blocked. `route` is the path of the route, and `rest` is what follows it.
+/// The removal of a host is blocked with any of its steps.
 pub fn may_ask(settings: &Settings, route: &str, rest: &str) -> Result<(), HttpError> {
     let begins = |start: &String| match start.strip_prefix(route) {
         Some(more) => rest.starts_with(more),
         None => route.starts_with(&**start),
     };
-    match settings.blocked.iter().any(begins) {
+    let has_step = |start: &String| {
+        removal::STEP_PATHS.iter().any(|step| step.starts_with(start) || start.starts_with(step))
+    };
+    match settings.blocked.iter().any(|start| begins(start) || route == removal::PATH && has_step(start)) {
         true => Err(HttpError::new(StatusCode::FORBIDDEN, BLOCKED)),
         false => Ok(()),
     }

@@ -5,9 +5,9 @@ use crate::http::{
     removal::{Attempt, PATH, StepError},
     request::Call,
     response::{HttpError, Outcome, Reply},
-    routing::{DatacenterIn, Requirement::Write, Route},
+    routing::{DatacenterIn, Requirement::Write, Route, blocked},
 };
-use lictor_admission::decide::remove::Removal;
+use lictor_admission::decide::remove::{Removal, end_host};
 use lictor_catalog::{acl::Resource, check_host_name};
 use lictor_cluster::Repeat;
 
@@ -21,6 +21,12 @@ async fn remove(call: Call) -> Outcome {
     let (datacenter, node) =
         call.rest.split_once('/').ok_or_else(|| HttpError::bad("expected DATACENTER/NODE"))?;
     check_host_name("datacenter", datacenter).and(check_host_name("node", node)).map_err(HttpError::bad)?;
+    // Nothing may change if a later step is certain to be refused.
+    blocked::may_ask(&call.api.settings.load(), PATH, &call.rest)?;
+    if let Some(authorization) = &call.authorization {
+        end_host(call.catalog().unfiltered(), authorization.token(), datacenter, node)?;
+    }
+
     let is_local = datacenter.eq_ignore_ascii_case(call.api.datacenter());
     let removal = &Removal { node: node.into(), datacenter: datacenter.to_lowercase(), is_local };
     let is_forced = call.query.has("force");
