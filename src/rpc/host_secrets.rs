@@ -34,6 +34,8 @@ pub struct SecretsRequest {
     pub inquiry: Option<Inquiry>,
     /// Whether the host asks for the removed servers, too. Since 0.4.0.
     pub needs_removed_servers: bool,
+    /// Whether it asks only for those. All hosts do that at once, so it must be cheap. Since 0.4.0.
+    pub skips_secrets: bool,
 }
 
 /// An agent that the others do not accept. It sends its token, because the servers may never have had its key.

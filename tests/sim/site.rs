@@ -210,7 +210,8 @@ impl Site {
     }
 
     pub fn request(&self, token: &str, method: &str, path: &str, body: &str) -> (u16, String) {
-        try_request((self.address, 8500).into(), method, &format!("{path}?token={token}"), body).unwrap()
+        let uri = format!("{path}{}token={token}", if path.contains('?') { '&' } else { '?' });
+        try_request((self.address, 8500).into(), method, &uri, body).unwrap()
     }
 
     /// Waits until a name has exactly the addresses of these hosts.

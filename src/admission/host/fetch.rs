@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::{
     FutureExt, StreamExt,
-    future::{Either, join_all, select},
+    future::{BoxFuture, Either, join_all, select},
     stream::FuturesUnordered,
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -78,32 +78,33 @@ const NO_TRUST: &str = "if the servers were replaced or rotated, copy keys/ca.pe
 impl Fetcher {
     /// Asks one server. If that fails, or with `asks_all`, it asks all that this host has heard of, and those in `further`.
     /// Any stranger may have named those in `heard`, so they never get the token of this host.
+    /// Returns the answers, and the requests that were too slow.
     pub async fn fetch(
         &self,
         request: &SecretsRequest,
         asks_all: bool,
         further: &[Candidate],
         heard: &[Candidate],
-    ) -> Vec<Answer> {
+    ) -> (Vec<Answer>, FuturesUnordered<BoxFuture<'static, Answer>>) {
         let stored = self.keeper.stored();
         let has_secrets = |answer: &Answer| answer.status.secrets.is_ok() && !answer.server.is_overruled;
         let mut answers = Vec::new();
         let mut asked = FuturesUnordered::new();
         if let Some(server) = self.context.cluster.server().filter(|_| self.context.is_in_primary()) {
             // A server that does not reach its leader must not miss a change of keys meanwhile.
-            asked.push(self.ask_own_catalog(server, request).boxed());
+            asked.push(self.clone().ask_own_catalog(server.clone(), request.clone()).boxed());
             answers.extend(timeout(PORT_WAIT, asked.next()).await.ok().flatten());
         } else if let Some(server) = self.current_servers().into_iter().next().filter(|_| !asks_all) {
             answers.push(self.ask(server, request, true).await);
         }
         if !asks_all && answers.iter().any(|answer| has_secrets(answer) && answer.is_known(&stored)) {
-            return answers;
+            return (answers, asked);
         }
 
         let remembered = self.all_servers(further).await;
         let heard = heard.iter().filter(|server| !remembered.contains(server));
-        asked.extend(heard.map(|server| self.ask(*server, request, false).boxed()));
-        asked.extend(remembered.iter().map(|server| self.ask(*server, request, true).boxed()));
+        asked.extend(heard.map(|server| self.ask(*server, request, false)));
+        asked.extend(remembered.iter().map(|server| self.ask(*server, request, true)));
         let needs_primary = self.primary_named_at.is_some_and(|at| at.elapsed() < ONLY_PRIMARY_TIME);
         let mut deadline = Instant::now() + 2 * Wait::DIRECT.0;
         while let Ok(Some(mut answer)) = timeout_at(deadline, asked.next()).await {
@@ -112,14 +113,16 @@ impl Fetcher {
             answer.server.is_overruled = needs_primary && is_neighbour && !is_named;
             // The neighbours of a server that has lost the primary datacenter answer sooner than that.
             let is_enough = answer.is_known(&stored) && !(is_neighbour && answer.is_no_news(&stored));
+            // Without gossip, only the standing matters, and any server may object.
+            let has_gossip = self.context.pool.ended().borrow().is_none();
             if answer.status.standing.is_some_and(|standing| standing != Standing::Good) {
                 deadline = Instant::now();
-            } else if has_secrets(&answer) && (is_enough || stored.secrets.is_none()) {
+            } else if has_gossip && has_secrets(&answer) && (is_enough || stored.secrets.is_none()) {
                 deadline = deadline.min(Instant::now() + OTHERS_WAIT);
             }
             answers.push(answer);
         }
-        answers
+        (answers, asked)
     }
 
     /// Returns the servers in gossip, in random order. A server of a secondary datacenter gets those of the primary one.
@@ -159,15 +162,15 @@ impl Fetcher {
         further.iter().copied().chain(all).take(CANDIDATES_MAX).collect()
     }
 
-    async fn ask_own_catalog(&self, server: &Arc<Server>, request: &SecretsRequest) -> Answer {
-        let admissions = Admissions::new(self.context.clone(), server.clone());
+    async fn ask_own_catalog(self, server: Arc<Server>, request: SecretsRequest) -> Answer {
+        let admissions = Admissions::new(self.context.clone(), server);
         let send = |request| {
             let action = HostAction::Secrets(SecretsRequest { inquiry: None, ..request }.into());
             admissions.answer(action.into(), self.context.cluster.identity().advertise)
         };
         let ask = async {
             match send(request.clone()).await? {
-                HostResponse::UnknownKey => send(self.with_token(request)).await,
+                HostResponse::UnknownKey => send(self.with_token(&request)).await,
                 response => Ok(response),
             }
         };
@@ -176,14 +179,24 @@ impl Fetcher {
     }
 
     /// Asks one server. The token of this host goes only to a server with `gets_token`.
-    pub async fn ask(&self, from: Candidate, request: &SecretsRequest, gets_token: bool) -> Answer {
+    pub fn ask(
+        &self,
+        from: Candidate,
+        request: &SecretsRequest,
+        gets_token: bool,
+    ) -> BoxFuture<'static, Answer> {
         let inquiry = request.inquiry.clone().filter(|_| gets_token && from.1 == Kind::Lan);
         let request = SecretsRequest { inquiry, ..request.clone() };
-        let mut answer = self.ask_once(from, &request).await;
-        if gets_token && matches!(answer.status.secrets, Err(NoSecrets::UnknownKey)) {
-            answer = self.ask_once(from, &self.with_token(&request)).await;
-        }
-        answer
+        let fetcher = self.clone();
+        Box::pin(async move {
+            let answer = fetcher.ask_once(from, &request).await;
+            match answer.status.secrets {
+                Err(NoSecrets::UnknownKey) if gets_token => {
+                    fetcher.ask_once(from, &fetcher.with_token(&request)).await
+                }
+                _ => answer,
+            }
+        })
     }
 
     async fn ask_once(&self, from: Candidate, request: &SecretsRequest) -> Answer {

@@ -20,7 +20,7 @@ use crate::{
 };
 use lictor_catalog::{
     AclRow, AclWrite, Catalog, Command, HostWrite, RotationStep, SecretsWrite, SharedSecrets, Subscribe,
-    Table, changes_of,
+    Table, changes_of, syntax::first_names,
 };
 use lictor_cluster::{Server, now};
 use lictor_gossip::{Kind, Status};
@@ -54,7 +54,8 @@ pub async fn lead(context: Arc<Context>, keeper: Arc<Keeper>, server: Arc<Server
             }
             _ => Vec::new(),
         };
-        unmanaged.report(&if obstacles.is_empty() { Ok(()) } else { Err(shorten(&obstacles)) });
+        let cause = || format!("this waits for {}", first_names(&obstacles, NAMES_MAX));
+        unmanaged.report(&if obstacles.is_empty() { Ok(()) } else { Err(cause()) });
         unmanaged.escalate();
         match shared.filter(|shared| is_stuck(shared, &mut step_since)) {
             Some(shared) => stuck.failed(format!("it is at the step {:?}", shared.rotation.step)),
@@ -134,12 +135,4 @@ fn is_stuck(shared: &SharedSecrets, since: &mut ((u64, RotationStep), Instant)) 
         *since = (step, now());
     }
     shared.rotation.is_running() && now() >= since.1 + STEP_TIME_MAX
-}
-
-fn shorten(names: &[String]) -> String {
-    let shown = names[..names.len().min(NAMES_MAX)].join(", ");
-    match names.len().saturating_sub(NAMES_MAX) {
-        0 => format!("this waits for {shown}"),
-        more => format!("this waits for {shown} and {more} more"),
-    }
 }

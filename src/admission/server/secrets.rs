@@ -73,8 +73,10 @@ impl Admissions {
         let secrets = timeout((Wait::RELAYED.0 + Wait::DIRECT.0) / 2, secrets);
         let standing = async { self.standing(request.inquiry.as_ref()?, false, from).await }.await;
         let secrets = match standing {
-            None | Some(Standing::Good) => secrets.await.unwrap_or(Err(AnswerError::NoLeader)),
-            Some(_) => Ok(HostResponse::Deferred("this agent may not act as its host".into())),
+            None | Some(Standing::Good) if !request.skips_secrets => {
+                secrets.await.unwrap_or(Err(AnswerError::NoLeader))
+            }
+            _ => Ok(HostResponse::Deferred("the server has left out the secrets".into())),
         };
         let list = || removed_servers(&self.server.raft().catalog(), self.context.datacenter());
         let removed_servers = request.needs_removed_servers.then(list);

@@ -7,13 +7,14 @@ use serde_json::Value;
 use crate::{
     simulator::{links::links, seed},
     site::{Site, servers, sleep},
-    support::{DEADLINE, Finished, Process, system::thread, wait_for},
+    support::{DEADLINE, Process, system::thread, wait_for},
 };
 
 scenarios![
     leader_is_removed_although_its_handover_fails: 0..3,
     removal_is_repeated_if_the_leader_dies: 0..4,
     one_request_removes_a_server_and_can_be_repeated,
+    only_the_blocked_paths_of_the_own_agent_count,
     datacenter_without_a_leader_still_revokes_a_host,
     client_agent_saves_a_removed_server_within_seconds: 0..3,
 ];
@@ -68,7 +69,7 @@ fn one_request_removes_a_server_and_can_be_repeated() {
     let [oak, elm, mut yew] = servers();
     let admin = oak.token("admin");
     let remove = |token: &str, rest: &str| elm.request(token, "PUT", &format!("/v1/acl/removal/{rest}"), "");
-    assert_eq!(remove(&oak.token_with(r#"acl = "write""#), "dc1/yew").0, 403);
+    assert_eq!(remove(&oak.token_with(r#"acl = "write" operator = "write""#), "dc1/yew").0, 403);
     for rest in ["dc1", "dc1/*", "dc1/yew%3Fforce", "dc1/box?repeated"] {
         assert_eq!(remove(&admin, rest).0, 400, "{rest}");
     }
@@ -82,6 +83,24 @@ fn one_request_removes_a_server_and_can_be_repeated() {
         assert!(removed["WasInvited"] == true && removed["WasServer"] == true, "{body}");
         assert_is_gone(&yew, &oak, &admin);
     }
+}
+
+fn only_the_blocked_paths_of_the_own_agent_count() {
+    let oak = Site::joined("oak", &[]);
+    let [ash, mut fir] = ["ash", "fir"].map(|name| Site::joined(name, &[&oak.invite(&[])]));
+    let admin = oak.token("admin");
+    let block = |site: &Site, path: &str| {
+        site.folder.write("blocked.hcl", &format!(r#"http_config {{ block_endpoints = ["{path}"] }}"#));
+        site.run(&["reload"]).success();
+    };
+    block(&fir, "/v1/acl/host");
+    assert!(fir.run(&["remove", "-token", &admin, "ash"]).stderr.contains("Endpoint is blocked"));
+    assert_eq!(oak.request(&ash.token("host"), "GET", "/v1/catalog/nodes", "").0, 200);
+
+    block(&oak, "/v1/catalog/deregister");
+    fir.agent = None;
+    ash.run(&["remove", "-token", &admin, "fir"]).success();
+    assert_is_gone(&fir, &oak, &admin);
 }
 
 fn datacenter_without_a_leader_still_revokes_a_host() {
@@ -106,17 +125,22 @@ fn datacenter_without_a_leader_still_revokes_a_host() {
     assert!(reset.stderr.contains("this server reaches no leader"), "{}", reset.text());
 }
 
-/// The removed server still accepts connections, and never responds.
+/// The removed server still accepts connections, and never responds. Some hosts are waiting for its secrets.
 fn client_agent_saves_a_removed_server_within_seconds() {
     let [oak, _elm, yew] = servers();
-    let ash = Site::joined("ash", &[&oak.invite(&[])]);
-    ash.wait_for_status(Finished::is_success);
+    let clients = ["ash", "fir", "bay"].map(|name| Site::joined(name, &[&oak.invite(&[])]));
     sleep(20);
     let token: Value =
         serde_json::from_str(&oak.request(&yew.token("host"), "GET", "/v1/acl/token/self", "").1).unwrap();
     yew.agent.as_ref().unwrap().signal("STOP");
+    let key = oak.run(&["keygen"]).success();
+    let _change =
+        Process::start(&mut oak.command(&["keyring", "-token", &oak.token("admin"), "-install", key.trim()]));
+    sleep(1);
     assert_eq!(oak.request(&oak.token("admin"), "DELETE", "/v1/acl/host/dc1/yew?force", "").0, 200);
     sleep(2);
-    let saved = fs::read_to_string(ash.folder.join("data/removed-servers.json")).unwrap();
-    assert_eq!(saved, format!("[{}]", token["AccessorID"]));
+    for client in &clients {
+        let saved = fs::read_to_string(client.folder.join("data/removed-servers.json")).unwrap();
+        assert_eq!(saved, format!("[{}]", token["AccessorID"]));
+    }
 }

@@ -21,7 +21,7 @@ use crate::{
     site::Site,
     support::{DEADLINE, fresh_address},
 };
-use lictor_admission::secrets::{HostKey, Stored};
+use lictor_admission::host::{HostKey, Stored};
 use lictor_catalog::msgpack;
 use lictor_io::{
     net::tls::{TrustedServers, client_config, provider},
@@ -96,7 +96,11 @@ pub fn fetch(server: &Site, key: &Key, mut request: SecretsRequest) -> Reply {
 
 /// Returns the secrets that a host has saved.
 pub fn saved_secrets(site: &Site) -> HostSecrets {
-    Stored::read(&site.folder.join("data")).unwrap().fetched().unwrap().clone()
+    Stored::parse(&std::fs::read(site.folder.join("data/host-secrets.json")).unwrap())
+        .unwrap()
+        .fetched()
+        .unwrap()
+        .clone()
 }
 
 impl Connection {

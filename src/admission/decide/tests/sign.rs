@@ -104,7 +104,7 @@ fn follower_leaves_an_unknown_token_for_https_to_the_leader() {
 fn server_with_a_date_before_2020_signs_nothing() {
     let mut catalog = hosts();
     apply(&mut catalog, HostWrite::CreateAuthority(create_agents_authority().unwrap()));
-    let request = crate::secrets::HostKey::create().unwrap().request().unwrap().request;
+    let request = crate::host::HostKey::create().unwrap().request().unwrap().request;
     let claim = Claim { token: &secret("ash"), node: "ash", is_server: false };
     let error = sign_host(&catalog, claim, &request, "consul.", 0).unwrap_err();
     assert!(error.to_string().contains("before 2020"), "{error}");

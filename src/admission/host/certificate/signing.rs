@@ -3,7 +3,7 @@
 use super::renewal::Certificate;
 use lictor_cluster::pki::CertificateInfo;
 use lictor_io::clock;
-use lictor_rpc::{Client, HostRequest, HostResponse, Wait, ask_any};
+use lictor_rpc::{Client, HostAction, HostRequest, HostResponse, Wait, ask_any};
 
 /// Asks the servers of each client in turn, until one signs a certificate that passes `accept`, or refuses for all.
 /// `problem` is the error if no server is known.
@@ -17,8 +17,11 @@ pub async fn ask_servers(
         let ask = |server| async move {
             match request.send(client.connector(), server).await? {
                 HostResponse::Signed(signed) => accept(signed).map(Ok),
-                HostResponse::Refused(reason) => Ok(Err(reason)),
-                HostResponse::Deferred(reason) => Err(reason),
+                HostResponse::Refused(reason) if matches!(request.action, HostAction::Sign { .. }) => {
+                    Ok(Err(reason))
+                }
+                // A server that was secured by hand refuses certificates for HTTPS, but another one may sign.
+                HostResponse::Refused(reason) | HostResponse::Deferred(reason) => Err(reason),
                 _ => Err(format!("the server {server} has sent no certificate")),
             }
         };

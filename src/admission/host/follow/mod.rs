@@ -6,19 +6,23 @@ mod report;
 
 use std::{
     net::IpAddr,
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use futures_util::FutureExt;
 use tokio::{
     sync::{
         broadcast::{self},
         watch,
     },
+    task::JoinSet,
     time::{sleep, timeout},
 };
 
 use super::{
+    belief::Answer,
     fetch::{Candidate, Fetcher, Joins, choose},
     keeper::{Hint, Keeper},
     steps::Steps,
@@ -29,8 +33,9 @@ use lictor_catalog::{HostAgent, Secret, Subscribe, Table, changes_of};
 use lictor_cluster::{ServerView, now};
 use lictor_gossip::{Kind, OpenError, Pool, Status, UserEvent};
 use lictor_io::{
+    driver::Run,
     mutex::lock,
-    pace::{PATIENT_RETRIES, SLOW, STEADY, URGENT_RETRIES},
+    pace::{PATIENT_RETRIES, QUICK, SLOW, STEADY, URGENT_RETRIES},
     problems::Code,
     supervisor::Job,
 };
@@ -61,6 +66,8 @@ struct Follower {
     saves: Job,
     removal_saves: Job,
     digests: removals::Digests,
+    /// The requests that no round waits for, each with the state at its start. Their time limits and pauses limit their number.
+    pending: JoinSet<(Arc<Stored>, Answer)>,
     /// Changes when a server rejects the certificate of this agent.
     rejections: watch::Receiver<()>,
     events: broadcast::Receiver<UserEvent>,
@@ -160,13 +167,14 @@ impl Follower {
             removal_saves: context.cluster.supervisor().job(Code::RemovedServersNotSaved),
             digests: removals::Digests::default(),
             rejections,
+            pending: JoinSet::new(),
             events: context.pool.events(),
             fetcher,
         }
     }
 
-    async fn run_round(&mut self) {
-        self.fetch_removed_servers().await;
+    async fn run_round(&mut self) -> Run {
+        self.follow_removals().await;
         if !self.fetcher.keeper.hints.borrow().is_empty() {
             for hint in self.fetcher.keeper.hints.send_replace(Vec::new()) {
                 self.follow_hint(hint).await;
@@ -176,6 +184,32 @@ impl Follower {
         self.fetch_if_needed().await;
         self.remember_addresses().await;
         self.apply().await;
+        if self.pending.is_empty() { Run::Done } else { Run::Again(PAUSE) }
+    }
+
+    /// Sends a request, and acts on what the servers say about removals. A server that hangs does not delay that.
+    async fn ask(
+        &mut self,
+        request: &SecretsRequest,
+        asks_all: bool,
+        further: &[Candidate],
+        heard: &[Candidate],
+    ) -> Vec<Answer> {
+        let fetcher = self.fetcher.clone();
+        let former = fetcher.keeper.stored();
+        let mut fetch = pin!(fetcher.fetch(request, asks_all, further, heard));
+        let (answers, late) = loop {
+            match timeout(QUICK, &mut fetch).await {
+                Ok(fetched) => break fetched,
+                Err(_) => self.follow_removals().await,
+            }
+        };
+        late.into_iter()
+            .filter(|_| request.inquiry.is_some())
+            .for_each(|request| self.leave_pending(request));
+        self.adopt_removed_servers(&former, &answers).await;
+        self.adopt_standing(&answers).await;
+        answers
     }
 
     async fn fetch_if_needed(&mut self) {
@@ -267,7 +301,7 @@ impl Follower {
         if kind == Kind::Wan {
             self.fetcher.primary_named_at = Some(now().into());
         }
-        let answers = self.fetcher.fetch(&self.request(false), true, &further, &[]).await;
+        let answers = self.ask(&self.request(false), true, &further, &[]).await;
         let chosen = choose(&self.fetcher.keeper.stored(), &answers).ok();
         let Some((response, from)) =
             chosen.filter(|(_, from)| from.is_some_and(|from| further.contains(&from)))
@@ -315,9 +349,7 @@ impl Follower {
         // The servers that this host remembers get the first attempt.
         let heard =
             if self.attempts > 0 && self.is_lost() { self.fetcher.heard_servers().await } else { Vec::new() };
-        let answers = self.fetcher.fetch(request, is_lost, further, &heard).await;
-        self.adopt_removed_servers(&self.fetcher.keeper.stored(), &answers).await;
-        self.adopt_standing(&answers).await;
+        let answers = self.ask(request, is_lost, further, &heard).await;
         let chosen = choose(&self.fetcher.keeper.stored(), &answers);
         match &chosen {
             Ok((response, from)) => {

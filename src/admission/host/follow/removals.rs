@@ -6,7 +6,7 @@ use std::{
     time::Instant,
 };
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{StreamExt, future::BoxFuture};
 
 use super::Follower;
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 use lictor_catalog::Text;
 use lictor_cluster::{Identity, now};
 use lictor_gossip::{EndReason, Kind};
-use lictor_io::pace::PATIENT_RETRIES;
+use lictor_io::{pace::PATIENT_RETRIES, task::SpawnBoxed};
 use lictor_rpc::{Inquiry, SecretsRequest, Standing};
 
 /// The digests with which servers announce their lists of removed servers.
@@ -54,30 +54,45 @@ impl Follower {
         by_digest
     }
 
+    /// Uses the pending answers that have arrived, and requests new lists. It waits for no server.
+    pub(super) async fn follow_removals(&mut self) {
+        while let Some(Ok((former, mut answer))) = self.pending.try_join_next() {
+            // A late approval may be older than a conflict in gossip.
+            answer.status.standing.take_if(|standing| *standing == Standing::Good);
+            let answers = [answer];
+            self.adopt_removed_servers(&former, &answers).await;
+            self.adopt_standing(&answers).await;
+        }
+        self.request_removed_servers();
+    }
+
+    pub(super) fn leave_pending(&mut self, request: BoxFuture<'static, Answer>) {
+        let former = self.fetcher.keeper.stored();
+        self.pending.spawn_boxed(async { (former, request.await) });
+    }
+
     /// Asks one server for each new list. Unlike a request for new secrets, this is not spread over time.
-    pub(super) async fn fetch_removed_servers(&mut self) {
+    fn request_removed_servers(&mut self) {
         let announced = self.servers_with_new_digests();
         let Digests { asked, asked_at, retries, .. } = &mut self.digests;
         // A false digest makes the pause grow, but must not delay a real removal.
         *retries = if announced == *asked { *retries } else { 0 };
-        if announced.is_empty() || asked_at.is_some_and(|at| now() < at + PATIENT_RETRIES.pause(*retries)) {
+        let is_asking = announced == *asked && !self.pending.is_empty();
+        let pauses = asked_at.is_some_and(|at| now() < at + PATIENT_RETRIES.pause(*retries));
+        if announced.is_empty() || is_asking || pauses {
             return;
         }
         let servers = announced.values().cloned().filter_map(fastrand::choice);
         let servers = fastrand::choose_multiple(servers, LISTS_MAX);
         *asked = announced;
         *retries = retries.saturating_add(1);
+        *asked_at = Some(now());
 
-        let fetcher = self.fetcher.clone();
-        let former = fetcher.keeper.stored();
-        let request = SecretsRequest { needs_removed_servers: true, ..fetcher.request() };
-        let ask = |server| fetcher.ask((server, Kind::Lan), &request, false);
-        let mut answers = FuturesUnordered::from_iter(servers.into_iter().map(ask));
-        while let Some(answer) = answers.next().await {
-            self.adopt_removed_servers(&former, &[answer]).await;
-            self.save().await;
+        let request =
+            SecretsRequest { needs_removed_servers: true, skips_secrets: true, ..self.fetcher.request() };
+        for server in servers {
+            self.leave_pending(self.fetcher.ask((server, Kind::Lan), &request, false));
         }
-        self.digests.asked_at = Some(now());
     }
 
     /// Refuses the servers in the believed lists. `former` is the state from before the request, so that the first list cannot
@@ -89,6 +104,7 @@ impl Follower {
             {
                 self.digests.known.insert(digest(list));
                 self.store(|stored| stored.removed_servers.extend(list)).await;
+                self.save().await;
             }
         }
     }
