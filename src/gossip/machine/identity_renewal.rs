@@ -19,6 +19,8 @@ use crate::{
 
 /// Number of former identities to whose packets this node still responds.
 const FORMER_IDENTITIES_MAX: usize = 8;
+/// Number of probe intervals for which a new identity waits for a response, before this node probes the others again.
+const UNANSWERED_PROBES: u32 = 5;
 
 impl Machine {
     /// Handles what another member's table contains about this node.
@@ -61,6 +63,7 @@ impl Machine {
         self.counters.renewed.add(1);
         self.incarnation = 0;
         self.local.has_peers = false;
+        self.local.renewed_at = now;
         self.probe = None;
         if let Some(mut entry) = self.table.get(me.key).cloned() {
             entry.id = me;
@@ -84,6 +87,10 @@ impl Machine {
     pub(super) fn spread_identity(&mut self, now: Instant) {
         if !self.local.has_peers && self.local.stage == Stage::Running && self.foca.num_members() > 0 {
             self.run_foca(now, |foca, out| foca.gossip(out));
+            // foca resumes its probes only after an update. Without them, this node would keep dead members for ever.
+            if now >= self.local.renewed_at + UNANSWERED_PROBES * self.settings.timing.probe_interval {
+                self.run_foca(now, |foca, out| foca.apply_many(std::iter::empty(), false, out));
+            }
             self.timers.schedule(now + self.settings.timing.gossip_interval, TimerEvent::SpreadIdentity);
         }
     }

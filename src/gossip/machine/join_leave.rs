@@ -30,6 +30,8 @@ pub(super) struct LocalState {
     pub stage: Stage,
     /// Whether foca has other members to contact.
     pub has_peers: bool,
+    /// When this node has last changed its identity.
+    pub renewed_at: Instant,
     /// When this node next sends a digest of its table to another member.
     pub next_comparison: Instant,
     pub contacts: Contacts,
@@ -82,6 +84,7 @@ impl LocalState {
         LocalState {
             stage: Stage::Running,
             has_peers: false,
+            renewed_at: now,
             next_comparison: now,
             contacts: Contacts::new(settings),
             is_admitted: false,
