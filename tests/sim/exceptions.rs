@@ -63,8 +63,6 @@ exceptions! {
     RebootCostsVote: KnownDefect("One of three servers loses its vote in a reboot. If another one fails meanwhile, there is no leader."),
     BootWithoutQuorum: KnownDefect("The instances of a rebooted host stay out of DNS until there is a quorum, although gossip shows it."),
     LastResortBeforeFailover: KnownDefect("An agent that sees most members returns a dead host, although the failover has an instance."),
-    OnlyServerCannotWrite: KnownDefect("If the only server's disk hangs or has no free byte, responses keep dead instances and are not stale."),
-    OnlyServerIsMute: KnownDefect("The only server declares no member failed while it receives their packets, but cannot send any."),
 
     // Combinations that are left out. Their counts are seeds or skipped checks.
     RestoreNeedsPrimary: Choice("backup.md", "A secondary datacenter needs [a token of the primary one]"),

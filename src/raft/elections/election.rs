@@ -224,7 +224,7 @@ impl Election {
     }
 
     /// Whether this server is the only voter.
-    fn is_alone(&self) -> bool {
+    pub fn is_alone(&self) -> bool {
         self.status.voters.contains(self.id) && self.status.voters.others(self.id).is_empty()
     }
 

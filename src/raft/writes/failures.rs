@@ -5,6 +5,7 @@ use std::{fmt, time::Duration};
 use tokio::time::Instant;
 
 use crate::{Raft, elections::progress::Obstacle, storage::activity::HANG_TIME};
+use lictor_io::health_timers::LEADER_TRIAL_WAIT;
 
 /// Why this server has been unable to write for so long that an operator must act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +34,11 @@ impl Raft {
     /// Returns for how long the leader has been unable to commit. The catalog then has all confirmed writes, but lacks the
     /// changes of health since. `None` if it works, or has only just begun to fail.
     pub fn stuck_for(&self) -> Option<Duration> {
+        // The only voter has no timer for trials, and needs nothing but its disk.
+        if self.network.election().is_alone() {
+            let hangs = self.log.activity().writing_for() >= Some(LEADER_TRIAL_WAIT);
+            self.freshness.set_stuck(hangs || self.is_disk_exhausted(), Instant::now());
+        }
         self.freshness.stuck_for()
     }
 

@@ -6,7 +6,7 @@ use hickory_proto::op::ResponseCode;
 
 use super::{
     facts::{Facts, Reach},
-    knowledge::{only_server_defect, report_obstacle},
+    knowledge::report_obstacle,
 };
 use crate::{api::Answer, exceptions::Exception};
 
@@ -36,26 +36,11 @@ pub fn check_answer(facts: &Facts, at: usize, datacenter: &str, answer: &Answer)
         members.iter().filter(|host| !facts.hosts[**host].serves && facts.reach(**host) != Reach::Full);
     let excuse = differs_by_exits
         .then_some(Exception::ExitAfterFailedSync)
-        .or(unwritten.find_map(|host| report_obstacle(facts, *host)))
-        .or_else(|| excuse_surplus(facts, &living, &answer.addresses));
+        .or(unwritten.find_map(|host| report_obstacle(facts, *host)));
     let excuse = excuse.filter(|_| reach != Reach::None);
     excuse
         .map(Exception::count)
         .ok_or_else(|| format!("it returns {answer:?} for {datacenter}, expected {expected}"))
-}
-
-/// Returns why an answer may have further instances beside all `living` ones.
-fn excuse_surplus(
-    facts: &Facts,
-    living: &BTreeSet<Ipv4Addr>,
-    found: &BTreeSet<Ipv4Addr>,
-) -> Option<Exception> {
-    let mut excuse = None;
-    for address in found.difference(living) {
-        let host = facts.hosts.iter().position(|host| host.address == *address)?;
-        excuse = Some(only_server_defect(facts, host)?);
-    }
-    excuse.filter(|_| found.is_superset(living))
 }
 
 /// Returns whether these are the `living` instances. If no two servers of the majority have gossip with each other, none is

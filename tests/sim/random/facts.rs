@@ -21,8 +21,6 @@ pub struct Facts {
     gossip: Vec<Vec<bool>>,
     /// Whether packets for the gossip between datacenters pass between two hosts, in both directions.
     wan_gossip: Vec<Vec<bool>>,
-    /// Whether all packets from one host to another are dropped.
-    cuts: Vec<Vec<bool>>,
 }
 
 pub struct HostFacts {
@@ -45,7 +43,6 @@ pub struct HostFacts {
     pub lacks_connections: bool,
     /// Whether its syncs fail, hang or are very slow.
     pub has_sick_disk: bool,
-    pub has_hanging_disk: bool,
     /// Whether its syncs fail, or its agent is stopping because one has failed. A server exits after each such failure.
     pub may_exit: bool,
     pub is_disk_full: bool,
@@ -139,7 +136,6 @@ impl Place {
             lacks_connections: links.without_new_connections.contains(&(address.into(), 8300)),
             has_sick_disk: disk.slowness() > SLOWNESS_MILLIS_MAX
                 || matches!(disk.syncs(), Syncs::Fail | Syncs::Hang | Syncs::Take(_)),
-            has_hanging_disk: disk.syncs() == Syncs::Hang,
             may_exit: disk.syncs() == Syncs::Fail
                 || agent.is_some_and(|agent| agent.has_given_up.load(Relaxed)),
             is_disk_full: disk.free_bytes() < FULL_BYTES,
@@ -164,11 +160,7 @@ impl Facts {
             };
             hosts.iter().map(row).collect()
         };
-        let cuts_from = |from: &HostFacts| {
-            hosts.iter().map(|to| links.cuts.contains(&(from.address.into(), to.address.into()))).collect()
-        };
-        let cuts = hosts.iter().map(cuts_from).collect();
-        Facts { rpc: pairs(8300), gossip: pairs(8301), wan_gossip: pairs(8302), cuts, hosts }
+        Facts { rpc: pairs(8300), gossip: pairs(8301), wan_gossip: pairs(8302), hosts }
     }
 
     pub fn agents(&self, datacenter: &str) -> impl Iterator<Item = usize> {
@@ -183,13 +175,6 @@ impl Facts {
     pub fn only_server(&self, datacenter: &str) -> Option<usize> {
         let mut servers = self.servers(datacenter);
         servers.next().filter(|_| servers.next().is_none())
-    }
-
-    /// Returns whether an agent reaches no other member, but receives the packets of one.
-    pub fn is_mute(&self, at: usize) -> bool {
-        let is_only_heard =
-            |other: usize| self.hosts[other].responds && self.cuts[at][other] && !self.cuts[other][at];
-        self.reached_members(at).eq([at]) && self.agents(&self.hosts[at].datacenter).any(is_only_heard)
     }
 
     pub fn has_rpc(&self, a: usize, b: usize) -> bool {

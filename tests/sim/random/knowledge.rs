@@ -134,13 +134,3 @@ pub fn can_forward(before: &Facts, facts: &Facts, at: usize, datacenter: &str) -
 pub fn is_one_of_two_survivors(facts: &Facts, at: usize) -> bool {
     facts.reached_members(at).count() == 2 && facts.agents(&facts.hosts[at].datacenter).count() >= 6
 }
-
-/// Returns the known defect for which the only server of a datacenter keeps the instance of a host in current answers.
-pub fn only_server_defect(facts: &Facts, host: usize) -> Option<Exception> {
-    let server = facts.only_server(&facts.hosts[host].datacenter)?;
-    let cannot_write = facts.hosts[server].has_hanging_disk || facts.hosts[server].is_disk_exhausted;
-    Exception::first([
-        (facts.hosts[server].responds && cannot_write, Exception::OnlyServerCannotWrite),
-        (host != server && facts.is_mute(server), Exception::OnlyServerIsMute),
-    ])
-}

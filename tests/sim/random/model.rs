@@ -18,7 +18,7 @@ use super::{
     facts::{Facts, Reach, Role},
     knowledge::{
         asks_servers, can_forward, gossip_obstacle, hears_false_failure, is_one_of_two_survivors, is_wrong,
-        only_server_defect, report_obstacle, sees, store_obstacle,
+        report_obstacle, sees, store_obstacle,
     },
 };
 use crate::{api::Answer, exceptions::Exception};
@@ -333,8 +333,6 @@ impl Model {
                 (has_agent && instance.may_lack_write, Exception::WrittenFailure),
             ]))
         };
-        let follows_servers = || facts.reach_of(at, &facts.hosts[host].datacenter) != Reach::None;
-        let obstacle = only_server_defect(facts, host).filter(|_| follows_servers()).or(obstacle);
         let is_dead = !(is_healthy || has_agent && facts.hosts[host].is_starting);
         follow(&mut instance.dead_since, now, is_judged && is_dead);
         follow(&mut instance.knowable_since, now, is_judged && is_dead && obstacle.is_none());

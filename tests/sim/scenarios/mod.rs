@@ -37,6 +37,7 @@ mod mesh_state;
 mod metrics;
 mod named_ports;
 mod near;
+mod only_server;
 mod outages;
 mod problems;
 mod read_replicas;
@@ -101,6 +102,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     mesh_state::SCENARIOS,
     metrics::SCENARIOS,
     named_ports::SCENARIOS,
+    only_server::SCENARIOS,
     outages::SCENARIOS,
     problems::SCENARIOS,
     read_replicas::SCENARIOS,
