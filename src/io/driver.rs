@@ -168,7 +168,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn changes_during_a_run_cause_one_more_run_after_the_rest() {
         let value = watch::Sender::new(());
-        let work = |number| (number..3).for_each(|_| value.send_replace(())).into();
+        let work = |number| {
+            (number..3).for_each(|_| value.send_replace(()));
+            Run::Done
+        };
         assert_eq!(starts(driver().on_change(value.subscribe()).resting(QUICK), work).await, [0, 100, 200]);
     }
 

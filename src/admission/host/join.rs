@@ -60,11 +60,10 @@ pub async fn send_until(
         }
         JoinError { text, is_unsure: is_unsure.get(), is_final: false }
     };
-    let ask_each =
-        async || match ask_any(&line.servers, Wait::HELD, |server| ask(server)).await.map_err(give_up) {
-            Err(error) if has_false_server.get() && !error.is_unsure => Ok(Err(error)),
-            result => result,
-        };
+    let ask_each = async || match ask_any(&line.servers, Wait::HELD, &ask).await.map_err(give_up) {
+        Err(error) if has_false_server.get() && !error.is_unsure => Ok(Err(error)),
+        result => result,
+    };
     wait_until(RETRY_TIME.max(deadline - Instant::now()), STEADY, ask_each).await?
 }
 

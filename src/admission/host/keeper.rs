@@ -23,7 +23,7 @@ use super::{
     stored::{Stored, authorities},
 };
 use crate::decide::progress::Patience;
-use lictor_catalog::{HostAgent, Key, Secret, Subscribe};
+use lictor_catalog::{HostAgent, Key, Secret};
 use lictor_cluster::{
     AgentTokens, Identity,
     pki::{CertificateInfo, first_certificate},

@@ -4,8 +4,6 @@
 
 use std::sync::Arc;
 
-use futures_util::StreamExt;
-
 use crate::{
     context::Context,
     decide::remove::{REMOVED_TAG, digest, removed_server_names, removed_servers},

@@ -109,9 +109,6 @@ impl Servers {
             Err(error) => Err(format!("{server}: {error}")),
         };
         let time_limit = if self.addresses.is_empty() { Duration::ZERO } else { RETRY_TIME };
-        wait_until(time_limit, MODERATE, async || {
-            ask_any(&self.addresses, Wait::HELD, |server| ask(server)).await
-        })
-        .await
+        wait_until(time_limit, MODERATE, async || ask_any(&self.addresses, Wait::HELD, &ask).await).await
     }
 }

@@ -6,7 +6,7 @@ use std::{
     time::Instant,
 };
 
-use futures_util::{StreamExt, future::BoxFuture};
+use futures_util::future::BoxFuture;
 
 use super::Follower;
 use crate::{

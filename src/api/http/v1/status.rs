@@ -9,7 +9,7 @@ use crate::http::{
     request::Call,
     response::{HttpError, Outcome, Reply},
     routing::{Enterprise, FILTERED, Requirement::Nothing, Route},
-    status::{GatherError, Source, Status, gather},
+    status::{GatherError, Status, gather},
 };
 use lictor_cluster::own_request::RequestError;
 
