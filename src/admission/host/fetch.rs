@@ -1,6 +1,7 @@
 //! Sends the signed request of this host to the servers, which needs neither gossip nor a certificate.
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
     pin::pin,
@@ -49,6 +50,8 @@ pub(super) struct Fetcher {
     pub context: Arc<Context>,
     pub keeper: Arc<Keeper>,
     pub joins: Joins,
+    /// The Raft peers at the start. On a copy of the only server, nothing else has the address of the original.
+    pub first_peers: Vec<SocketAddr>,
     /// The servers in the pool of this datacenter.
     pub servers: Arc<ServerView>,
     /// When an operator has last named a server of the primary datacenter.
@@ -137,24 +140,31 @@ impl Fetcher {
         self.context.cluster.identity().server && !self.context.is_in_primary()
     }
 
-    /// Returns the other servers of this datacenter that this host remembers.
-    pub async fn own_servers(&self) -> Vec<SocketAddr> {
+    /// Returns the other servers of this datacenter that this host remembers, except those configured by name.
+    pub fn own_servers(&self) -> Vec<SocketAddr> {
         let cluster = &self.context.cluster;
         let identity = cluster.identity();
         let mut own = self.keeper.stored().servers.clone();
+        own.extend(&self.first_peers);
         own.extend(cluster.rpc().addresses());
         own.extend(cluster.raft().map(|raft| raft.peers()).unwrap_or_default());
-        own.extend(resolve(&self.joins.lan, identity.server_port).await);
+        own.extend(
+            self.joins.lan.iter().filter_map(|join| Some(SocketAddr::new(join.ip()?, identity.server_port))),
+        );
         own.remove(&(identity.advertise, identity.server_port).into());
         own.into_iter().collect()
     }
 
     async fn all_servers(&self, further: &[Candidate]) -> Vec<Candidate> {
-        let mut all = Vec::from_iter(self.own_servers().await.into_iter().map(|server| (server, Kind::Lan)));
+        let identity = self.context.cluster.identity();
+        let mut own = BTreeSet::from_iter(self.own_servers());
+        own.extend(resolve(&self.joins.lan, identity.server_port).await);
+        own.remove(&(identity.advertise, identity.server_port).into());
+        let mut all = Vec::from_iter(own.into_iter().map(|server| (server, Kind::Lan)));
         if self.is_secondary_server() {
             let mut primary = self.keeper.stored().primary_servers.clone();
             primary.extend(self.current_servers().into_iter().map(|(server, _)| server));
-            primary.extend(resolve(&self.joins.wan, self.context.cluster.identity().server_port).await);
+            primary.extend(resolve(&self.joins.wan, identity.server_port).await);
             all.extend(primary.into_iter().map(|server| (server, Kind::Wan)));
         }
         all.retain(|server| !further.contains(server));

@@ -119,7 +119,9 @@ pub async fn follow(context: Arc<Context>, keeper: Arc<Keeper>, joins: Joins) {
         driver = driver.on(changes_of(raft, vec![Table::AgentsAuthority.topic(), Table::AclTokens.topic()]));
     }
     let servers = ServerView::new(context.pool.members()).into();
-    let fetcher = Fetcher { context: context.clone(), keeper, joins, servers, primary_named_at: None };
+    let first_peers = context.cluster.raft().map(|raft| raft.peers()).unwrap_or_default();
+    let fetcher =
+        Fetcher { context: context.clone(), keeper, joins, first_peers, servers, primary_named_at: None };
     let mut follower = Follower::new(fetcher.clone(), rejections.subscribe());
     let reports = report::report(fetcher, follower.completed.subscribe());
     let pass_rejections = async {
@@ -207,7 +209,7 @@ impl Follower {
             .filter(|_| request.inquiry.is_some())
             .for_each(|request| self.leave_pending(request));
         self.adopt_removed_servers(&former, &answers).await;
-        self.adopt_standing(&answers).await;
+        self.adopt_standing(&answers);
         answers
     }
 
@@ -224,9 +226,10 @@ impl Follower {
             || own.is_some_and(|own| own.are_managed && !self.has_credential);
         let is_rejected = self.rejections.borrow_and_update().has_changed();
         let inquiry = self.inquiry(is_rejected);
-        let is_lost = self.asked_at.is_none() || self.is_lost() || inquiry.is_some();
+        let is_lost = self.asked_at.is_none() || self.is_lost();
         let is_alarmed = self.has_unreadable_packets() || is_rejected && inquiry.is_some();
-        let is_urgent = is_behind || is_lost;
+        let needs_secrets = is_behind || is_lost;
+        let is_urgent = needs_secrets || inquiry.is_some();
         if !is_urgent && !is_alarmed && (announced.is_none() || self.unreported().is_none()) {
             self.attempts = 0;
             return self.fetches.succeeded();
@@ -234,8 +237,9 @@ impl Follower {
         let retries = if is_urgent { URGENT_RETRIES } else { PATIENT_RETRIES };
         let pause = self.attempts.checked_sub(1).map_or(Duration::ZERO, |attempts| retries.pause(attempts));
         if is_alarmed || now() >= self.announced.1 && self.asked_at.is_none_or(|at| now() >= at + pause) {
-            let request = SecretsRequest { inquiry, ..self.request(!is_urgent) };
-            match self.fetch(&request, is_lost || is_alarmed, &[]).await {
+            let asks_all = is_lost || is_alarmed || inquiry.is_some();
+            let request = SecretsRequest { inquiry, ..self.request(!needs_secrets) };
+            match self.fetch(&request, asks_all, &[]).await {
                 Err(error) if is_behind || matches!(error, NoSecrets::Refused(_)) => {
                     self.fetches.failed(error)
                 }

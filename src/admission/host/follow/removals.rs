@@ -61,7 +61,7 @@ impl Follower {
             answer.status.standing.take_if(|standing| *standing == Standing::Good);
             let answers = [answer];
             self.adopt_removed_servers(&former, &answers).await;
-            self.adopt_standing(&answers).await;
+            self.adopt_standing(&answers);
         }
         self.request_removed_servers();
     }
@@ -120,15 +120,15 @@ impl Follower {
         let cluster = &self.fetcher.context.cluster;
         let Identity { node_id, advertise: address, .. } = *cluster.identity();
         let is_in_doubt = is_rejected || !self.is_accepted() && self.asked_at.is_some();
-        (is_in_doubt && !self.fetcher.keeper.objection.initialized()).then(|| Inquiry {
-            token: cluster.tokens().own(),
-            node_id,
-            address,
-        })
+        // The only member of a pool is never accepted, and has no server to ask.
+        (is_in_doubt
+            && !self.fetcher.own_servers().is_empty()
+            && !self.fetcher.keeper.objection.initialized())
+        .then(|| Inquiry { token: cluster.tokens().own(), node_id, address })
     }
 
     /// Publishes an objection. That of one server is enough, because the others may not know its reason yet.
-    pub(super) async fn adopt_standing(&self, answers: &[Answer]) {
+    pub(super) fn adopt_standing(&self, answers: &[Answer]) {
         let keeper = &self.fetcher.keeper;
         let believed =
             answers.iter().filter(|answer| believe(&keeper.stored(), answer, Claim::Standing).is_ok());
@@ -143,7 +143,7 @@ impl Follower {
                 Objection::Removed
             }
             Some(Standing::Copy { original }) => {
-                Objection::Copy(RefusedCopy { original, servers: self.fetcher.own_servers().await })
+                Objection::Copy(RefusedCopy { original, servers: self.fetcher.own_servers() })
             }
             Some(Standing::Good) if has_conflict => Objection::LostGossip,
             Some(Standing::Good) | None => return,
