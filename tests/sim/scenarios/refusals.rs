@@ -143,12 +143,14 @@ fn removal_keeps_the_quorum_and_the_replication_of_another_datacenter() {
     fox.agent = None;
     assert_eq!(revoke(&oak, "dc2/fig"), 409);
 
-    // A server that has left needs no majority any more.
+    // A server that has left no longer counts. Of the last two, neither may lose its certificate while it votes.
     fox.restart();
     sleep(15);
     fox.run(&["leave", "-token", &oak.token("admin")]).success();
     sleep(15);
-    assert_eq!(revoke(&oak, "dc2/fig"), 200);
+    let (status, text) = oak.request(&oak.token("admin"), "DELETE", "/v1/acl/host/dc2/fig", "");
+    assert!(status == 409 && text.contains("1 of 2 voting servers"), "{text}");
+    oak.run(&["remove", "-datacenter=dc2", "fig"]).success();
 }
 
 /// Another program has the port of that server.
