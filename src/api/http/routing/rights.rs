@@ -327,8 +327,8 @@ impl Call {
         Ok(cluster.require_server()?.propose_permitted(command, authorization).await?)
     }
 
-    /// Works like [`Call::propose`]. A command that revokes the token of a host removes that host. Unless `is_forced`, that must not end a
-    /// quorum.
+    /// Works like [`Call::propose`]. A command that revokes the token of a host removes that host. Unless `is_forced` or
+    /// the parameter `force` is set, that must not end a quorum.
     pub async fn propose_guarded(&self, command: Command, is_forced: bool) -> Result<Reply, HttpError> {
         let server = self.api.cluster.require_server()?;
         let is_removal = revoked_token(&server.raft().catalog(), &command).is_some();
@@ -336,6 +336,7 @@ impl Call {
             return self.propose(command).await;
         };
         self.check_command(&command)?;
+        let is_forced = is_forced || self.query.has("force");
         Box::pin(remove(&context, server, command, Initiator::Operator { is_forced })).await.map_err(
             |error| match error {
                 RemovalError::Write(error) => error.into(),

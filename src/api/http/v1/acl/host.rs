@@ -79,7 +79,7 @@ pub async fn handle(call: Call) -> Outcome {
 async fn remove(call: &Call, datacenter: &str, node: &str) -> Outcome {
     let catalog = primary_catalog(call)?;
     if let Some(removal) = end_host(&catalog, authorization(call)?.token(), datacenter, node)? {
-        end(call, removal, call.query.has("force")).await?;
+        end(call, removal, false).await?;
     }
     // An earlier request whose response was lost may have removed the host.
     let current = catalog.host_tokens(datacenter, node).find_map(|token| token.host.as_deref());

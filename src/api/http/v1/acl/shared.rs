@@ -42,7 +42,7 @@ pub async fn read(
 /// Writes a command if the caller has the right `acl:write`.
 pub async fn write(call: &Call, write: AclWrite) -> Result<Answer, HttpError> {
     authorization(call)?;
-    let reply = call.propose_guarded(Command::Acl(write), call.query.has("force")).await?;
+    let reply = call.propose_guarded(Command::Acl(write), false).await?;
     Ok(reply.map_err(refused)?.answer)
 }
 
