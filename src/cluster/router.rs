@@ -261,7 +261,9 @@ impl Router {
     /// Returns the address of the leader. `None` if there is none, or if this server was just elected and has not
     /// applied its log yet.
     pub fn leader(&self) -> Option<SocketAddr> {
-        match *self.leadership.borrow() {
+        // `Raft::leader` borrows this value, too. Two borrows at once deadlock if Raft publishes a change between them.
+        let leadership = *self.leadership.borrow();
+        match leadership {
             Leadership::Follows { node_id, address, .. } => {
                 Some(self.addresses.get(node_id).unwrap_or(address))
             }
