@@ -149,6 +149,10 @@ impl Connector {
                         )
                         | Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError),
                     ) => ConnectError::Untrusted(text),
+                    // An invited server loads its certificate after it has opened its port, so it is still starting.
+                    Some(Error::AlertReceived(AlertDescription::UnrecognisedName)) if tls.is_invited() => {
+                        ConnectError::Tcp(io::Error::other(text))
+                    }
                     _ => ConnectError::Tls(text),
                 }
             }
