@@ -21,7 +21,7 @@ pub const SLOW: Duration = Duration::from_secs(10);
 pub const LOCAL_RETRIES: Backoff = Backoff::doubling(RAPID, STEADY);
 /// Retries of a request without which this host is cut off.
 pub const URGENT_RETRIES: Backoff = Backoff::doubling(MODERATE, Duration::from_secs(8));
-/// Retries of all other work. Agents that have failed together do not retry together.
+/// Retries of all other work. The jitter applies only to callers of [`Backoff::random_pause`], such as the driver.
 pub const PATIENT_RETRIES: Backoff =
     Backoff::doubling(Duration::from_millis(250), Duration::from_secs(30)).with_jitter(0.5, 1.0);
 

@@ -103,7 +103,7 @@ pub enum HostResponse {
     /// The accessor IDs in their certificates.
     RemovedServers(BTreeSet<Uuid>),
     Secrets(Box<SecretsResponse>),
-    /// The response to a request for secrets that asks for more. Since 0.4.0.
+    /// The response to a request for secrets that also asks for the standing or the removed servers. Since 0.4.0.
     Status(Box<HostStatus>),
     /// The servers have not stored the key of this host. Its token may be able to register it.
     UnknownKey,

@@ -34,7 +34,7 @@ pub struct SecretsRequest {
     pub inquiry: Option<Inquiry>,
     /// Whether the host asks for the removed servers, too. Since 0.4.0.
     pub needs_removed_servers: bool,
-    /// Whether it asks only for those. All hosts do that at once, so it must be cheap. Since 0.4.0.
+    /// Whether the host needs only the removed servers. All hosts ask for them at once, so that must be cheap. Since 0.4.0.
     pub skips_secrets: bool,
 }
 
@@ -46,7 +46,7 @@ pub struct Inquiry {
     pub address: IpAddr,
 }
 
-/// All that a server has said to a host. It knows the last two fields even without a leader, and sends them on request.
+/// A server's response to a signed request. The standing and the removed servers are sent only on request, and need no leader.
 #[derive(Serialize, Deserialize)]
 pub struct HostStatus {
     pub secrets: Result<SecretsResponse, NoSecrets>,

@@ -71,7 +71,7 @@ pub fn believe(stored: &Stored, answer: &Answer, claim: Claim) -> Result<(), Dou
     let all = match claim {
         _ if answer.is_removed(stored) => return Err(Doubt::Removed),
         Claim::Standing if answer.is_from(Kind::Wan) => return Err(Doubt::OtherDatacenter),
-        // A stolen server could name all others, and the list never shrinks. Its removal takes it out of gossip.
+        // A stolen server could list all others as removed, for good. After its own removal, it is no longer a member.
         Claim::RemovedServers if !answer.server.is_member => return Err(Doubt::NotMember),
         Claim::Standing | Claim::RemovedServers => return Ok(()),
         Claim::Secrets(all) => all,

@@ -352,7 +352,7 @@ pub(super) fn choose(
             Err(doubt) => tracing::debug!(server = ?answer.server.from, ?doubt, "ignoring secrets"),
         }
     }
-    // They all have the same version. Another server also says how far the keys have changed, and whom to join.
+    // All believed secrets have the same version. Prefer a remote answer, because it names a member to join.
     let usefulness = |(response, from): &(SecretsResponse, Option<Candidate>)| {
         (from.is_some(), response.step, matches!(from, Some((_, Kind::Wan))))
     };

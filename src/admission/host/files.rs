@@ -67,7 +67,7 @@ impl Files {
         read_json(&self.data_dir.as_ref()?.join(name)).map_err(warn).ok()?
     }
 
-    /// Writes a state that has changed since `saved`. A file that cannot be written does not keep the others from it.
+    /// Writes a state that has changed since `saved`. If one file cannot be written, the others still are.
     pub fn write(&self, stored: &Stored, saved: &Stored) -> Result<(), String> {
         let known = KnownKeys { authority: self.authority, keys: stored.server_keys().clone() };
         if stored.secrets.is_some()

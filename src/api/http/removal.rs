@@ -1,8 +1,8 @@
-//! The steps of `lictor remove`: out of Raft, the revocation, and out of gossip and the catalog.
+//! The steps of `lictor remove`: it takes a server out of Raft, revokes the tokens, and deletes the member and the node.
 //!
 //! The leader takes them for one request, through its own routes. So each step checks the rights of the caller, and reaches the
 //! datacenter that it concerns. Each can be repeated. The command takes them itself if its datacenter has no leader, or one
-//! before 0.4.0, or if that request is refused: only the blocked paths of its own agent may count.
+//! before 0.4.0. It also does so after a 403, because the leader's `block_endpoints` must not apply to clients of other agents.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ pub struct Removed {
     pub ends_quorum: bool,
     /// Why the node may still be in the catalog.
     pub node_error: Option<String>,
-    /// Whether that is a failure. The last server of another datacenter is cut off by then.
+    /// Whether `node_error` makes the removal fail. Another datacenter may be unreachable once its last server is revoked.
     pub needs_deregistration: bool,
 }
 

@@ -18,7 +18,7 @@ use lictor_io::{pace::wait_until, problems::Code};
 enum Obstacle {
     NotSeen,
     Fault(String),
-    /// Waiting does not end this one.
+    /// The servers have removed this host, so waiting does not help.
     Removed(String),
 }
 

@@ -25,7 +25,7 @@ impl Poll {
     pub async fn ask(&self, rpc: &Client, server: SocketAddr) -> Result<Description, CallError> {
         lock(&self.0).retain(|_, (arrived, _)| arrived.elapsed() <= ANSWER_AGE_MAX);
         let mut described = rpc.describe(server).await.inspect_err(|_| self.forget(server))?;
-        // This can go with the support for 0.3.0.
+        // Servers before 0.4.0 send their report only on a separate request.
         if described.report.is_none() {
             described.report = rpc.report(server).await.ok();
         }

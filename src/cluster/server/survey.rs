@@ -10,7 +10,7 @@ pub(super) struct Survey(pub Vec<Surveyed>);
 pub(super) struct Surveyed {
     pub name: Text,
     pub votes: bool,
-    /// `None` if it did not respond. That of 0.1.0 is empty.
+    /// `None` if it did not respond. A server with 0.1.0 has an empty report.
     pub report: Option<Report>,
 }
 

@@ -27,9 +27,9 @@ use lictor_rpc::{Inquiry, SecretsRequest, Standing};
 /// The digests with which servers announce their lists of removed servers.
 #[derive(Default)]
 pub struct Digests {
-    /// Those whose lists this agent has received.
+    /// The digests whose lists this agent has received.
     known: BTreeSet<Text>,
-    /// The others at the last attempt, each with the servers that had it.
+    /// The digests that the last attempt has requested, each with the servers that announced it.
     asked: BTreeMap<Text, Vec<SocketAddr>>,
     asked_at: Option<Instant>,
     retries: u32,
@@ -57,7 +57,7 @@ impl Follower {
     /// Uses the pending answers that have arrived, and requests new lists. It waits for no server.
     pub(super) async fn follow_removals(&mut self) {
         while let Some(Ok((former, mut answer))) = self.pending.try_join_next() {
-            // A late approval may be older than a conflict in gossip.
+            // Ignore a late `Good`, because a name conflict may have ended gossip since the server sent it.
             answer.status.standing.take_if(|standing| *standing == Standing::Good);
             let answers = [answer];
             self.adopt_removed_servers(&former, &answers).await;
@@ -96,7 +96,7 @@ impl Follower {
     }
 
     /// Refuses the servers in the believed lists. `former` is the state from before the request, so that the first list cannot
-    /// silence the others.
+    /// invalidate the others by naming their senders.
     pub(super) async fn adopt_removed_servers(&mut self, former: &Stored, answers: &[Answer]) {
         for answer in answers {
             if let Some(list) = &answer.status.removed_servers
@@ -115,7 +115,8 @@ impl Follower {
         *pool.admitted().borrow() && (!cluster.identity().server || cluster.leader().is_some())
     }
 
-    /// Returns the question for the standing of this agent, if that is in doubt. No agent is accepted at its first request.
+    /// Returns the part of a request that asks whether this agent is removed or a copy. The first request omits it, because the
+    /// agent has not joined the pool yet.
     pub(super) fn inquiry(&self, is_rejected: bool) -> Option<Inquiry> {
         let cluster = &self.fetcher.context.cluster;
         let Identity { node_id, advertise: address, .. } = *cluster.identity();

@@ -8,7 +8,7 @@ use crate::http::{removal, response::HttpError, settings::Settings};
 const BLOCKED: &str = "Endpoint is blocked by agent configuration";
 
 /// Returns an error if the path is blocked. `route` is the path of the route, and `rest` is what follows it.
-/// The removal of a host is blocked with any of its steps.
+/// The removal of a host is blocked if the path of any of its steps is.
 pub fn may_ask(settings: &Settings, route: &str, rest: &str) -> Result<(), HttpError> {
     let begins = |start: &String| match start.strip_prefix(route) {
         Some(more) => rest.starts_with(more),
