@@ -60,7 +60,6 @@ exceptions! {
     TwoSurvivors: KnownDefect("If all but two members die together, a dead one can stay in stale responses for up to 60 s."),
     WipedHostNeedsPrimary: KnownDefect("An invited host without its data cannot rejoin while the primary datacenter is unreachable."),
     ClientKeepsBlockedServer: KnownDefect("A client agent keeps a server that cannot open connections, so HTTP for another datacenter fails."),
-    ReturnsBeforeWrite: KnownDefect("After an election, another datacenter returns a dead host again until the leader has written its failure."),
     RebootCostsVote: KnownDefect("One of three servers loses its vote in a reboot. If another one fails meanwhile, there is no leader."),
     BootWithoutQuorum: KnownDefect("The instances of a rebooted host stay out of DNS until there is a quorum, although gossip shows it."),
     LastResortBeforeFailover: KnownDefect("An agent that sees most members returns a dead host, although the failover has an instance."),

@@ -10,7 +10,10 @@ use tokio::time::sleep;
 use crate::gossip::health_reports::{Receiver, is_cut_off};
 use lictor_cluster::{Cluster, local::Registrations, now};
 use lictor_dns::{CatalogState, Published};
-use lictor_io::{health_timers::EVIDENCE_INTERVAL, problems::Code};
+use lictor_io::{
+    health_timers::{DOUBT_DELAY, EVIDENCE_INTERVAL, WRITE_WAIT},
+    problems::Code,
+};
 use lictor_raft::Raft;
 
 /// Pause after changes of members that do not concern the DNS server.
@@ -20,6 +23,7 @@ const CHECK_PAUSE: Duration = Duration::from_millis(50);
 pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, published: Published) {
     let (mut members, mut receiver) = (cluster.members(), Receiver::default());
     let agrees = cluster.supervisor().job(Code::GossipDisagrees);
+    let mut stale_at = now();
     loop {
         let state = published.freshness.of_catalog();
         let is_stale = match state {
@@ -38,6 +42,12 @@ pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, p
         let may_answer = state != CatalogState::Forwarded || cluster.raft().is_some_and(Raft::is_complete);
         published.freshness.set_lacks_reports(lacks_reports && may_answer);
         cluster.set_cut_off_hosts(receiver.cut_off());
+        if let Some(server) = cluster.server() {
+            // The time is limited, because the leader may never agree with the gossip of this server.
+            stale_at = if is_stale { now() } else { stale_at };
+            let awaits_leader = now() < stale_at + DOUBT_DELAY + WRITE_WAIT;
+            server.set_lacks_failures(awaits_leader && receiver.left_out().next().is_some());
+        }
         match receiver.left_out().count() {
             count @ 1.. if state == CatalogState::Current => {
                 agrees.failed(format!("number of such hosts: {count}"))

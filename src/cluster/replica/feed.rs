@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
-        atomic::{AtomicU32, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Duration,
 };
@@ -69,6 +69,7 @@ struct Shared {
 }
 
 /// State that feeds of the same catalog share: that of the whole catalog, and those of the parts that tokens may read.
+#[derive(Default)]
 struct Common {
     /// Names of the other datacenters, which followers receive as well.
     datacenters: Arc<ArcSwap<Vec<Text>>>,
@@ -77,6 +78,8 @@ struct Common {
     /// Number of complete copies that were sent.
     complete_copies: Counter,
     transfers: Transfers,
+    /// See [`ReplicaEnd::lacks_failures`].
+    lacks_failures: AtomicBool,
 }
 
 /// An agent that receives changes. Nothing happens for it while it does not read.
@@ -153,8 +156,7 @@ const BEHIND_MAX: Duration = Duration::from_secs(1);
 impl Feed {
     /// `datacenters` has the names of the other datacenters.
     pub fn new(source: Arc<dyn Source>, datacenters: Arc<ArcSwap<Vec<Text>>>) -> Feed {
-        let (followers, complete_copies, transfers) = Default::default();
-        Feed::with(source, Arc::new(Common { datacenters, followers, complete_copies, transfers }))
+        Feed::with(source, Arc::new(Common { datacenters, ..Common::default() }))
     }
 
     /// Returns an object that sends changes of a part of the same catalog.
@@ -178,6 +180,11 @@ impl Feed {
             coordinates: CoordinateFeed::default(),
             stop: CancellationToken::new(),
         }))
+    }
+
+    /// Sets [`ReplicaEnd::lacks_failures`] for this feed and those of all parts.
+    pub(crate) fn set_lacks_failures(&self, lacks_failures: bool) {
+        self.0.common.lacks_failures.store(lacks_failures, Ordering::Relaxed);
     }
 
     /// Returns the number of agents that receive changes.
@@ -361,6 +368,8 @@ impl Feed {
             scope: self.0.scope,
             report_millis: millis(self.0.source.usual_age() + REPORT_INTERVAL),
             is_lagging,
+            lacks_failures: self.0.common.lacks_failures.load(Ordering::Relaxed)
+                || self.0.source.lacks_failures(),
             digest: batch.digests.as_ref().map(|digests| digests[&version]),
             coordinates: Bytes::new(),
         }

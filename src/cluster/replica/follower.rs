@@ -133,6 +133,9 @@ pub struct ReplicaState {
     pub bytes: u64,
     /// Interval at which the replica is confirmed. `None` if the server has an older version, which does not say it.
     pub report_interval: Option<Duration>,
+    /// Whether this is the replica of another datacenter, whose new leader has yet to write that hosts have failed.
+    #[doc(hidden)]
+    pub lacks_failures: bool,
 }
 
 impl ReplicaState {
@@ -209,6 +212,7 @@ impl Replica {
             is_filtered: !scope.services.is_nil(),
             bytes: data.memory(),
             report_interval: None,
+            lacks_failures: false,
         };
         Replica(Arc::new(Shared {
             settings,

@@ -33,6 +33,11 @@ pub trait Source: Subscribe {
         Duration::ZERO
     }
 
+    /// Returns whether this is a replica whose server knows of failed hosts that it still has as healthy.
+    fn lacks_failures(&self) -> bool {
+        false
+    }
+
     /// Returns a number that changes when an index may get another meaning, because the catalog was replaced.
     fn generation(&self) -> u64 {
         0
@@ -80,6 +85,10 @@ impl Source for Replica {
 
     fn usual_age(&self) -> Duration {
         self.state().borrow().report_interval.unwrap_or(OLD_REPORT_INTERVAL)
+    }
+
+    fn lacks_failures(&self) -> bool {
+        self.state().borrow().lacks_failures
     }
 
     fn generation(&self) -> u64 {

@@ -265,6 +265,12 @@ impl Server {
         }
     }
 
+    /// Lets other datacenters know whether the leader has yet to write failures from before its election.
+    #[doc(hidden)]
+    pub fn set_lacks_failures(&self, lacks_failures: bool) {
+        self.feed.set_lacks_failures(lacks_failures);
+    }
+
     pub(crate) fn leave_out(&self, ids: BTreeSet<Key>) {
         self.left_out.send_if_modified(|former| replace(former, ids) != *former);
     }

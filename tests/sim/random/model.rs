@@ -528,8 +528,6 @@ impl Model {
                 instance.knowable_since = None;
                 instance.is_gone = false;
                 *instance.dead_excuse.insert(Exception::LastResort)
-            } else if !is_neighbour && !has_agent && !answer.is_stale && instance.may_be_unwritten(now) {
-                Exception::ReturnsBeforeWrite
             } else {
                 let probes_slowly = is_neighbour && !has_agent && is_one_of_two_survivors(facts, at);
                 instance.excuse_presence(now, *address, answer.is_stale, may_be_older, probes_slowly)?
@@ -591,13 +589,6 @@ impl Instance {
             ]);
             self.is_gone |= self.return_excuse.is_none();
         }
-    }
-
-    /// Returns whether an answer has left out this instance, but its leader has had no time to write its recent death.
-    fn may_be_unwritten(&self, now: u64) -> bool {
-        self.is_gone
-            && !has_lasted(self.dead_since, now, LIMIT)
-            && !has_lasted(self.knowable_since, now, LAST_RETURN)
     }
 
     /// Returns why an answer may lack this healthy instance.

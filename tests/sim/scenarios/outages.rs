@@ -12,11 +12,14 @@ use hickory_proto::{op::ResponseCode, rr::RecordType};
 use crate::support::system::{Instant, thread};
 use crate::{
     simulator::links::links,
+    site::sleep,
     support::{self, SetOnDrop, ask_with_edns, exchange, host::Host, is_stale, run_cli, try_ask, wait_for},
+    world::World,
 };
 
 scenarios![
     names_of_other_datacenters_are_answered_through_outages,
+    other_datacenter_stays_stale_until_the_new_leader_has_written_failures,
     gossip_key_is_replaced_in_all_datacenters,
     second_datacenter_with_the_same_name_is_refused,
 ];
@@ -246,4 +249,27 @@ fn second_datacenter_with_the_same_name_is_refused() {
     north.servers[0].wait_for_log(text);
     north.wait_for_answer("web.service.south.consul", false);
     other.wait_for_answer("web.service.south.consul", false);
+}
+
+fn other_datacenter_stays_stale_until_the_new_leader_has_written_failures() {
+    World::run(&[(1, 2), (3, 1)], "", |world| {
+        let asked = world.agents("dc1");
+        let all = world.agents("dc2");
+        world.wait_for_web(&asked, "dc2", &all);
+        sleep(20);
+        world.kill(all[0]);
+        world.kill(all[1]);
+        sleep(30);
+        world.start(all[1]);
+
+        let dead = world.hosts[all[0]].address;
+        for _ in 0..40 {
+            for at in &asked {
+                let answer = world.api(*at).resolve("web.service.dc2.consul.").unwrap();
+                assert!(answer.is_stale || !answer.addresses.contains(&dead), "host {at}: {answer:?}");
+            }
+            sleep(1);
+        }
+        world.wait_for_web(&asked, "dc2", &all[1..]);
+    });
 }

@@ -87,6 +87,8 @@ impl Replica {
             // The first batch of an older server may have been encoded long ago.
             let is_first = !replace(&mut has_received, true);
             let is_lagging = end.is_lagging || !is_first && self.lags_with_older_version(&end);
+            // In its own datacenter, this agent learns of failures by gossip.
+            let lacks_failures = end.lacks_failures && self.0.node_cache.is_none();
             let size = std::mem::take(&mut bytes) + end.coordinates.len();
             let (is_small, generation) =
                 (size <= INLINE_BYTES_MAX && end.digest.is_none(), self.generation());
@@ -109,6 +111,7 @@ impl Replica {
                     is_filtered,
                     bytes: memory,
                     report_interval,
+                    lacks_failures,
                 }
             });
             if is_lagging {
