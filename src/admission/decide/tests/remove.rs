@@ -8,7 +8,8 @@ use crate::decide::{
     },
     rights::NeedsManagement,
 };
-use lictor_catalog::{HostRole, HostWrite, Token};
+use crate::server::removal::revoked_token;
+use lictor_catalog::{AclRow, AclWrite, Command, HostIdentity, HostRole, HostWrite, Token};
 
 /// Starts a removal on the host `oak` in `dc1`.
 fn start(node: &str, datacenter: Option<&str>) -> Result<Removal, RemoveError> {
@@ -122,4 +123,24 @@ fn name_and_datacenter_of_a_removed_server_count_again_with_its_successor() {
     join_as_successor(&mut catalog, HostRole::Server, "oak");
     assert!(removed_server_names(&catalog).is_empty());
     assert!(removed_datacenters(&catalog).is_empty());
+}
+
+#[test]
+fn only_the_current_token_of_a_host_counts_as_revoked() {
+    let mut catalog = hosts();
+    let mut former = Token::clone(catalog.token(id("oak id")).unwrap());
+    former.host = former.host.as_deref().map(|host| HostIdentity { is_former: true, ..host.clone() }.into());
+    let rows = vec![AclRow::Token(former.into())];
+    catalog.apply(Command::Acl(AclWrite::Copy { deleted: Vec::new(), rows })).0.unwrap();
+
+    let delete = |name| Command::Acl(AclWrite::DeleteToken { accessor: id(name), caller: None });
+    for (title, command, expected) in [
+        ("current host", delete("ash id"), Some("ash id")),
+        ("removed host", delete("elm id"), None),
+        ("token that a rotation has replaced", delete("oak id"), None),
+        ("server with two tokens", Command::Host(removal("dc2", "fir", false).into()), Some("fir id")),
+    ] {
+        let revoked = revoked_token(&catalog, &command).map(|(token, _)| token.accessor);
+        assert_eq!(revoked, expected.map(id), "{title}");
+    }
 }
