@@ -18,6 +18,7 @@ mod full_disk;
 mod gossip;
 mod gossip_keys;
 mod grpc_clients;
+mod guards;
 mod handover;
 mod health_history;
 mod health_reports;
@@ -84,6 +85,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     health_history::SCENARIOS,
     health_reports::SCENARIOS,
     grpc_clients::SCENARIOS,
+    guards::SCENARIOS,
     gossip_keys::SCENARIOS,
     host_list::SCENARIOS,
     rotation::SCENARIOS,

@@ -52,12 +52,12 @@ scenarios![
 const TOKEN_OF_IVY: &str = "7c1d9a52-4e0b-4c3f-8a67-2b5e9f0d1c34";
 
 /// Returns a request that only names a host.
-fn request_of(datacenter: &str, node: &str) -> SecretsRequest {
+pub fn request_of(datacenter: &str, node: &str) -> SecretsRequest {
     SecretsRequest { datacenter: datacenter.into(), node: node.into(), ..SecretsRequest::default() }
 }
 
 /// Adds a host that runs no agent. It has its key in the data directory, or none like a host with 0.1.0.
-fn join_as_ivy(server: Ipv4Addr, invitation: &str, key: Option<&Key>) -> Joined {
+pub fn join_as_ivy(server: Ipv4Addr, invitation: &str, key: Option<&Key>) -> Joined {
     let agent = key.map(|key| HostAgent {
         key: host_key_id(&key.public()),
         is_key_in_data: true,
@@ -90,12 +90,12 @@ fn is_from_leader(reply: Reply) -> bool {
     response.is_from_leader
 }
 
-fn has_secrets(reply: &Reply) -> bool {
+pub fn has_secrets(reply: &Reply) -> bool {
     matches!(reply, Ok(HostResponse::Secrets(_)))
 }
 
 /// Revokes a host such as `dc1/ash` without the checks and the waits of `lictor remove`. Returns the HTTP status.
-fn revoke(first: &Site, host: &str) -> u16 {
+pub fn revoke(first: &Site, host: &str) -> u16 {
     first.request(&first.token("admin"), "DELETE", &format!("/v1/acl/host/{host}"), "").0
 }
 
