@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde_json::{Value, json};
 
-use crate::probe::without_password;
+use crate::probe::without_userinfo;
 
 /// A header has a secret if its name contains one of these.
 const SECRET_WORDS: [&str; 6] = ["auth", "cookie", "key", "password", "secret", "token"];
@@ -17,7 +17,7 @@ pub fn without_credentials(definition: &str) -> Cow<'_, str> {
     let original: Value = serde_json::from_str(definition).unwrap_or_default();
     let mut public = original.clone();
     if let Some(Value::String(url)) = public.get_mut("HTTP") {
-        *url = without_password(url);
+        *url = without_userinfo(url);
     }
     for (name, values) in public.get_mut("Header").and_then(Value::as_object_mut).into_iter().flatten() {
         if SECRET_WORDS.iter().any(|word| name.to_ascii_lowercase().contains(word)) {

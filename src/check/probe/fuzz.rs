@@ -2,7 +2,7 @@
 
 use super::{
     grpc::decode_status,
-    target::{parse_url, request_target, without_password},
+    target::{parse_url, request_target, without_userinfo},
 };
 use lictor_io::net::http1::with_standard_status_line;
 
@@ -21,8 +21,8 @@ pub fn http_check(text: &str) -> bool {
     if let Some(line) = &line {
         assert!(line.starts_with(b"HTTP/1.1 ") && with_standard_status_line(line).is_some());
     }
-    let shown = without_password(text);
-    assert!(shown == text || shown.contains(":***@"));
+    let shown = without_userinfo(text);
+    assert!(shown == text || shown.contains("***@"));
     let url = parse_url(text).inspect(|url| assert!(request_target(url).len() >= url.path().len()));
     url.is_ok() || line.is_some()
 }

@@ -20,7 +20,7 @@ use url::{Position, Url};
 use super::{
     ProbeResult, connect,
     output::Tail,
-    target::{parse_url, request_target, without_password},
+    target::{parse_url, request_target, without_userinfo},
     text::{error_cause, percent_decoded},
     tls::{Protocol, Trust},
 };
@@ -90,7 +90,7 @@ impl HttpProbe<'_> {
                     };
                     let to = at_published_port(to, container_port, &hop.url);
                     if container_port.is_some() && !is_same_port(&hop.url, &to) {
-                        let to = without_password(to.as_str());
+                        let to = without_userinfo(to.as_str());
                         return Err(format!(
                             "{code} leads to another address or port, which is not checked: {to}"
                         ));
@@ -157,7 +157,7 @@ impl HttpProbe<'_> {
         let location = String::from_utf8_lossy(location.as_bytes());
         let to = from.join(&location);
         to.map(Some).map_err(|error| {
-            format!("failed to parse Location header {:?}: {error}", without_password(&location))
+            format!("failed to parse Location header {:?}: {error}", without_userinfo(&location))
         })
     }
 
@@ -199,7 +199,7 @@ impl HttpProbe<'_> {
         let reason = sent.map_or(code.canonical_reason().unwrap_or("").as_bytes(), ReasonPhrase::as_bytes);
         let (reason, (output, _)) = (String::from_utf8_lossy(reason), tail.finish());
         let body = String::from_utf8_lossy(&output);
-        let (method, url) = (self.method, without_password(self.url));
+        let (method, url) = (self.method, without_userinfo(self.url));
         ProbeResult {
             status,
             output: format!("HTTP {method} {url}: {} {reason} Output: {body}", code.as_u16()),
@@ -212,7 +212,7 @@ impl HttpProbe<'_> {
         let first = letters.next().map(|letter| letter.to_ascii_uppercase());
         let verb: String =
             first.into_iter().chain(letters.map(|letter| letter.to_ascii_lowercase())).collect();
-        format!("{verb} {:?}: {error}", without_password(self.url))
+        format!("{verb} {:?}: {error}", without_userinfo(self.url))
     }
 }
 

@@ -32,7 +32,7 @@ pub use http::HttpProbe;
 pub use restriction::restrict;
 pub use result::ProbeResult;
 pub use script::run_command;
-pub use target::without_password;
+pub use target::without_userinfo;
 pub use tls::Trust;
 
 /// Settings of this host that all probes share.

@@ -60,9 +60,11 @@ pub fn request_target(url: &Url) -> String {
     }
 }
 
-/// Returns a URL with `***` in place of its password. The URL may be invalid, for example because the password contains
-/// a `/`. Then everything up to the last `@` counts as user and password.
-pub fn without_password(url: &str) -> String {
+/// Returns a URL with `***` in place of its user and password, because many APIs take a key as the user.
+///
+/// The URL may be invalid, for example because the password contains a `/`.
+/// Then everything up to the last `@` counts as user and password.
+pub fn without_userinfo(url: &str) -> String {
     if !url.contains('@') {
         return url.into();
     }
@@ -70,8 +72,7 @@ pub fn without_password(url: &str) -> String {
     let (scheme, rest) = url.split_at(scheme.map_or(0, |at| at + "://".len()));
     let is_valid = !scheme.is_empty() && parse_url(url).is_ok_and(|url| url.has_host());
     let end = rest.find(['/', '?', '#']).filter(|_| is_valid).unwrap_or(rest.len());
-    let user = rest[..end].rfind('@').and_then(|at| Some((rest[..at].split_once(':')?.0, &rest[at..])));
-    user.map_or_else(|| url.into(), |(user, host)| format!("{scheme}{user}:***{host}"))
+    rest[..end].rfind('@').map_or_else(|| url.into(), |at| format!("{scheme}***{}", &rest[at..]))
 }
 
 #[cfg(test)]
@@ -102,16 +103,17 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_hidden_also_in_invalid_urls() {
+    fn users_and_passwords_are_hidden_even_in_invalid_urls() {
         for (url, shown) in [
-            ("http://u:secret@a/b@c", "http://u:***@a/b@c"),
-            ("http://:sec@r:et@:80", "http://:***@:80"),
-            ("http://u:sec/r#et@a/", "http://u:***@a/"),
-            ("u:secret@a/?to=http://b", "u:***@a/?to=http://b"),
-            ("http://u@a:80/", "http://u@a:80/"),
+            ("http://u:secret@a/b@c", "http://***@a/b@c"),
+            ("http://:sec@r:et@:80", "http://***@:80"),
+            ("http://u:sec/r#et@a/", "http://***@a/"),
+            ("u:secret@a/?to=http://b", "***@a/?to=http://b"),
+            ("http://key@a:80/", "http://***@a:80/"),
+            ("http://key:@a/", "http://***@a/"),
             ("http://a:80/b:c@d", "http://a:80/b:c@d"),
         ] {
-            assert_eq!(without_password(url), shown);
+            assert_eq!(without_userinfo(url), shown);
         }
     }
 }

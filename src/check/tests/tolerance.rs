@@ -76,8 +76,7 @@ async fn password_is_sent_but_not_shown() {
     for (address, status) in [(open, 'p'), (closed, 'c')] {
         let url = format!("http://u:secret@{address}/");
         let result = run_probe(CheckSpec { http: text(&url), ..CheckSpec::default() }).await;
-        let is_hidden =
-            result.1.contains(&format!("http://u:***@{address}/")) && !result.1.contains("secret");
+        let is_hidden = result.1.contains(&format!("http://***@{address}/")) && !result.1.contains("secret");
         assert!(result.0 == status && is_hidden, "{result:?}");
     }
     assert!(served.await.unwrap()[0].contains("Authorization: Basic dTpzZWNyZXQ=\r\n"));

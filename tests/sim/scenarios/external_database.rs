@@ -178,7 +178,7 @@ fn only_writers_read_the_password_of_a_check() {
     lictor(&oak, ALLOW).success();
     let mut body = registration("db", "db");
     body["Check"]["Definition"] =
-        json!({"HTTP": "http://app:hunter2@10.96.0.1/", "Header": {"Authorization": ["hunter2"]}});
+        json!({"HTTP": "http://hunter2:x@10.96.0.1/", "Header": {"Authorization": ["hunter2"]}});
     register(&oak, &body);
     sleep(5);
     let transaction =
@@ -187,7 +187,7 @@ fn only_writers_read_the_password_of_a_check() {
         .map(|path| ("GET", format!("/v1/health/{path}"), ""));
     for (method, path, body) in reads.into_iter().chain([("PUT", "/v1/txn".into(), &*transaction)]) {
         let (_, text) = ash.request(&ash.token("host"), method, &path, body);
-        assert!(text.contains("app:***@") && !text.contains("hunter2"), "{path}: {text}");
+        assert!(text.contains("//***@") && !text.contains("hunter2"), "{path}: {text}");
     }
     let writer = oak.token_with(r#"service "db" { policy = "write" } node "rds" { policy = "read" }"#);
     assert_eq!(ash.request(&writer, "GET", "/v1/health/checks/db", "").1.matches("hunter2").count(), 2);
