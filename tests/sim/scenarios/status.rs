@@ -24,6 +24,7 @@ scenarios![
     waiting_ends_when_a_new_server_votes,
     waiting_for_lictor_ignores_failing_checks_but_not_failed_agents,
     route_has_only_what_the_token_may_read,
+    token_that_sees_no_node_gets_the_verdict_unknown,
     route_answers_without_a_leader_and_without_servers,
 ];
 
@@ -231,6 +232,15 @@ fn route_has_only_what_the_token_may_read() {
         }
         assert_eq!(get("no-such-token").0, 403);
     }
+}
+
+fn token_that_sees_no_node_gets_the_verdict_unknown() {
+    let oak = Site::joined("oak", &[]);
+    drop(Site::joined("ash", &[&oak.invite(&[])]));
+    oak.wait_for_problem(&["ash"]);
+    let token = oak.token_with("operator = \"read\"\nagent_prefix \"\" { policy = \"read\" }");
+    let status = oak.run(&["status", "-token", &token]);
+    assert!(status.code == Some(2) && status.stdout.contains("the state of the hosts"), "{}", status.text());
 }
 
 fn route_answers_without_a_leader_and_without_servers() {

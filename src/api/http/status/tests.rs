@@ -34,6 +34,7 @@ fn verdict_about_lictor_leaves_out_only_the_checks_of_users() {
         verdicts(judge(|facts| facts.pool.members.push(member("elm", "consul", 4)))),
         [Failing, Failing]
     );
+    assert_eq!(verdicts(judge(|facts| facts.pool.members.clear())), [Unknown, Unknown]);
     let with_failed_agent = judge(|facts| {
         facts.pool.members.push(member("fir", "node", 4));
         facts.overview.nodes.failing = 1;
@@ -55,6 +56,7 @@ fn another_datacenter_is_judged_by_its_own_agents() {
     for (check, expected) in [("serfHealth", Failing), ("disk", Healthy)] {
         let status = judge(|facts| {
             facts.agent_problems.push(Problem::new(Code::ReloadFailed, "text"));
+            facts.overview.nodes.total = 1;
             facts.overview.nodes.failing = 1;
             facts.overview.checks.items.push(FailingCheck { id: check.into(), ..FailingCheck::default() });
             facts.forget_own_datacenter();

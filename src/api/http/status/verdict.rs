@@ -12,7 +12,7 @@ use super::{
     versions::{AgentVersions, VersionCount, VersionScope},
 };
 use crate::http::health_history::CheckHistory;
-use lictor_io::problems::Kind;
+use lictor_io::problems::{Code, Kind};
 
 /// The response of `/v1/agent/status`, and the output of `lictor status -format=json`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -77,7 +77,12 @@ impl Status {
         let versions = AgentVersions::new(facts.version, &overview.datacenter, &pool, &facts.wan_members);
         let mut further = facts.server_problems;
         further.retain(|problem| !facts.agent_problems.iter().any(|own| own.is_same(problem)));
-        let problems = [facts.agent_problems, further, versions.notes()].concat();
+        let mut problems = [facts.agent_problems, further, versions.notes()].concat();
+        let sees_no_node = overview.nodes.total == 0 && pool.members.is_empty();
+        if sees_no_node && !problems.iter().any(|problem| problem.is(Kind::Unknown)) {
+            let text = "the state of the hosts is not known: the token may not read any node";
+            problems.push(Problem::new(Code::Unknown, text));
+        }
 
         // Sort the services, because servers of 0.1.0 do not put the worst first.
         let mut items =
