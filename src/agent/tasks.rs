@@ -9,7 +9,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
     backup,
-    dns::{datacenters, failed_hosts, forward, freshness, rights, start, transfers, zones},
+    dns::{
+        datacenters, failed_hosts, failover_replicas, forward, freshness, rights, start, transfers, zones,
+    },
     gossip::{blocked_packets, health_reports, membership, shortage, wan},
     history,
     host::{certificates, interfaces, presence, resolver},
@@ -284,7 +286,11 @@ impl Shared {
             spawn_until(tasks, stop, marker.run());
         }
         let (cluster, local) = (self.cluster.clone(), self.registrations.clone());
-        spawn_until(tasks, stop, failed_hosts::publish(cluster, local, published.clone()));
+        let pool = self.membership.pool.clone();
+        spawn_until(tasks, stop, failed_hosts::publish(cluster, local, pool, published.clone()));
+        if !is_server && self.departure.is_configured {
+            spawn_until(tasks, stop, failover_replicas::keep(self.cluster.clone(), published.clone()));
+        }
         let datacenters = published.datacenters.clone();
         let settings = self.settings.dns.clone();
         spawn_until(tasks, stop, datacenters::publish(self.cluster.clone(), settings, datacenters));

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use crate::gossip::health_reports::{Receiver, is_cut_off};
 use lictor_cluster::{Cluster, local::Registrations, now};
 use lictor_dns::{CatalogState, Published};
+use lictor_gossip::Pool;
 use lictor_io::{
     health_timers::{DOUBT_DELAY, EVIDENCE_INTERVAL, WRITE_WAIT},
     problems::Code,
@@ -20,19 +21,27 @@ use lictor_raft::Raft;
 const CHECK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Updates the failed hosts in `published`.
-pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, published: Published) {
+pub async fn publish(
+    cluster: Arc<Cluster>,
+    registrations: Arc<Registrations>,
+    pool: Pool,
+    published: Published,
+) {
     let (mut members, mut receiver) = (cluster.members(), Receiver::default());
     let agrees = cluster.supervisor().job(Code::GossipDisagrees);
     let mut stale_at = now();
     loop {
+        let current = members.borrow_and_update().clone();
+        receiver.follow(current, now());
+        if receiver.has_reports() {
+            receiver.set_signed(pool.requires_proofs().await, now());
+        }
         let state = published.freshness.of_catalog();
         let is_stale = match state {
             CatalogState::Current => false,
             CatalogState::Stale | CatalogState::Incomplete => true,
             CatalogState::Forwarded => is_cut_off(&cluster, &registrations),
         };
-        let current = members.borrow_and_update().clone();
-        receiver.follow(current, now());
         // A server with access control has one catalog for its own DNS queries, and derives others from the whole one.
         let catalogs = [published.catalog.load_full(), cluster.published().load_full()];
         let confirmed = (!is_stale).then(|| confirmed(&cluster));

@@ -2,6 +2,7 @@
 
 pub(crate) mod datacenters;
 pub(crate) mod failed_hosts;
+pub(crate) mod failover_replicas;
 pub(crate) mod forward;
 pub(crate) mod freshness;
 pub(crate) mod rights;

@@ -18,6 +18,7 @@ struct Members {
     failed: AHashMap<Key, Option<Uuid>>,
     reports: AHashMap<Key, Arc<HealthReport>>,
     corrections: Option<FailedHosts>,
+    sees_majority: bool,
 }
 
 impl FailedHosts {
@@ -27,7 +28,7 @@ impl FailedHosts {
         reports: impl IntoIterator<Item = (Key, Arc<HealthReport>)>,
     ) -> FailedHosts {
         let (failed, reports) = (failed.into_iter().collect(), reports.into_iter().collect());
-        FailedHosts(Arc::new(Members { failed, reports, corrections: None }))
+        FailedHosts(Arc::new(Members { failed, reports, corrections: None, sees_majority: false }))
     }
 
     /// Adds the part of these failures and reports that also applies to a current catalog.
@@ -35,6 +36,20 @@ impl FailedHosts {
     pub fn with_corrections(self, corrections: FailedHosts) -> FailedHosts {
         let corrections = (!corrections.is_empty()).then_some(corrections);
         FailedHosts(Arc::new(Members { corrections, ..Arc::unwrap_or_clone(self.0) }))
+    }
+
+    /// Sets whether this agent sees more than half of the members as alive.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_majority(self, sees_majority: bool) -> FailedHosts {
+        FailedHosts(Arc::new(Members { sees_majority, ..Arc::unwrap_or_clone(self.0) }))
+    }
+
+    /// Returns whether this agent sees more than half of the members, so that it is not the one that is cut off.
+    #[doc(hidden)]
+    #[inline]
+    pub fn sees_majority(&self) -> bool {
+        self.0.sees_majority
     }
 
     /// Returns the failures and reports that also apply to a current catalog. `None` if there are none.

@@ -6,7 +6,7 @@
 //! If a service lets DNS return failing instances, a critical instance has a second entry. Its digest also covers the
 //! cause, and its health is unknown. So older agents ignore it.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc};
 
 use ring::digest::{Context, SHA256};
 use uuid::Uuid;
@@ -43,6 +43,8 @@ pub struct HealthReport {
     listed: BTreeMap<u32, Health>,
     /// Whether all instances of the node that are not listed are critical.
     are_others_critical: bool,
+    /// The address at which the host is proven to be alive. It is not part of the text.
+    alive_at: Option<IpAddr>,
 }
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -66,7 +68,7 @@ impl HealthReport {
             let entry = listed.entry(digest(node_id, id)).or_insert(health);
             *entry = health.max(*entry);
         }
-        HealthReport { node_id, listed, are_others_critical }
+        HealthReport { node_id, listed, are_others_critical, alive_at: None }
     }
 
     /// Adds why the instance with this ID is critical.
@@ -97,7 +99,7 @@ impl HealthReport {
             Some((bits >> 2, HEALTHS[bits as usize & 3]))
         };
         let listed = entries.chunks(ENTRY_CHARS).map(entry).collect::<Option<_>>()?;
-        Some(HealthReport { node_id, listed, are_others_critical })
+        Some(HealthReport { node_id, listed, are_others_critical, alive_at: None })
     }
 
     /// Returns a copy that reports only the critical instances. `None` if there are none.
@@ -105,6 +107,17 @@ impl HealthReport {
         let mut copy = self.clone();
         copy.listed.values_mut().filter(|it| **it != Health::Critical).for_each(|it| *it = Health::Unknown);
         (copy.are_others_critical || copy.listed.values().any(|it| *it == Health::Critical)).then_some(copy)
+    }
+
+    /// Sets the address at which the host is proven to be alive. If its node has that address, this report overrides the
+    /// shutdown and the failure of the host.
+    #[must_use]
+    pub fn with_host_alive_at(self, alive_at: Option<IpAddr>) -> HealthReport {
+        HealthReport { alive_at, ..self }
+    }
+
+    pub fn is_host_alive(&self) -> bool {
+        self.alive_at.is_some()
     }
 
     pub fn node_id(&self) -> Uuid {
@@ -117,13 +130,17 @@ impl HealthReport {
         listed.or(self.are_others_critical.then_some(Health::Critical)).filter(|it| *it != Health::Unknown)
     }
 
-    /// Returns a copy of an instance in which the reported health replaces the checks of its agent. Maintenance mode and
-    /// `serfHealth` still count. `None` if the health would stay the same, or if the instance is on another node.
+    /// Returns a copy of an instance in which the reported health replaces the checks of its agent. Maintenance mode still
+    /// counts. So do a shutdown and `serfHealth`, unless the host is proven to be alive and the instance is not critical.
+    /// `None` if the health would stay the same, or if the instance is on another node.
     pub fn apply(&self, instance: &Instance) -> Option<Instance> {
         let reported =
             self.health(&instance.service.id).filter(|_| instance.node.id == Some(self.node_id))?;
-        let stays = |check: &&Arc<Check>| {
-            [SERF_HEALTH, NODE_MAINTENANCE].contains(&&*check.id) || check.id.starts_with(SERVICE_MAINTENANCE)
+        let has_returned = reported != Health::Critical
+            && self.alive_at.is_some_and(|address| instance.node.address.parse() == Ok(address));
+        let stays = |check: &&Arc<Check>| match &*check.id {
+            SERF_HEALTH | HOST_SHUTDOWN => !has_returned,
+            id => id == NODE_MAINTENANCE || id.starts_with(SERVICE_MAINTENANCE),
         };
         let health =
             instance.all_checks().filter(stays).map(|it| it.status.health()).fold(reported, Health::max);

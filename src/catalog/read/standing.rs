@@ -183,6 +183,13 @@ mod tests {
         up                                  | passes         | -          | Healthy
         up                                  | passes gone    | -          | OnFailedHost HostFailedInGossip
         serfHealth                          | passes         | -          | OnFailedHost HostFailed
+        serfHealth up                       | passes alive   | -          | Healthy
+        _service_maintenance:_host_shutdown | passes alive   | -          | Healthy
+        _service_maintenance:_host_shutdown | passes moved   | -          | ShutDown ShutDown
+        _service_maintenance:_host_shutdown | fails alive    | -          | ShutDown ShutDown
+        _service_maintenance:_host_shutdown | alive          | -          | ShutDown ShutDown
+        _service_maintenance:web            | passes alive   | -          | Withdrawn InMaintenance
+        _node_maintenance                   | passes alive   | -          | Withdrawn NodeInMaintenance
         up=passing                          | warns          | passing    | Failing Report
         up=passing                          | fails gone     | -          | Withdrawn Report
         up=passing                          | fails by-check | -          | Failing Report
@@ -214,6 +221,11 @@ mod tests {
         let mut report = HealthReport::new(NODE, reported.map(|(_, health)| ("web", health)), false);
         if words.contains("by-check") {
             report.add_cause("web", ReportedCause::Check);
+        }
+        for (word, address) in [("alive", [10, 0, 0, 1]), ("moved", [10, 0, 0, 2])] {
+            if words.contains(word) {
+                report = report.with_host_alive_at(Some(std::net::Ipv4Addr::from(address).into()));
+            }
         }
         FailedHosts::new(
             words.contains("gone").then(|| ("oak".into(), None)),

@@ -131,6 +131,12 @@ impl Registrations {
         self.state.lock().local.is_shutting_down()
     }
 
+    /// Returns whether this is the first agent since the boot of a permanent host.
+    #[doc(hidden)]
+    pub fn has_booted(&self) -> bool {
+        self.state.lock().local.has_booted()
+    }
+
     /// Stops all checks, and waits until all changes so far are saved.
     pub async fn stop(&self, storage_thread: Option<JoinHandle<()>>) {
         let stopped = self.state.lock().runner.stop();

@@ -305,6 +305,22 @@ impl Trace {
         instances.any(|(_, result)| *result == InstanceResult::Answered)
     }
 
+    /// Returns whether the name has a last resort, but the response has other instances.
+    pub(crate) fn has_skipped_last_resort(&self) -> bool {
+        let last_resorts = || self.findings.iter().filter(|finding| finding.has_only_failed_hosts);
+        let is_used = |finding: &Finding| {
+            finding.has_unreadable
+                || finding.instances.iter().any(|(_, result)| *result == InstanceResult::Answered)
+        };
+        !self.answers.is_empty() && last_resorts().next().is_some() && !last_resorts().any(is_used)
+    }
+
+    /// Forgets the findings, so that the query can be traced again.
+    pub(crate) fn clear(&mut self) {
+        let answers = std::mem::take(&mut self.answers);
+        *self = Trace { answers, has_data: self.has_data, ..Trace::new(self.reader.take(), &[]) };
+    }
+
     /// Records that the last added name has traffic rules. Returns the position of its finding.
     pub fn add_rules(&mut self, catalog: &Catalog, route: &DnsRoute) -> usize {
         if let (Some(finding), Some(reader)) = (self.findings.last_mut(), &self.reader) {

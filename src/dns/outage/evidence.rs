@@ -17,7 +17,7 @@ use lictor_catalog::{Criteria, FailedHosts, Instance, ServiceEntry, Verdict, fol
 pub struct Candidates<'s> {
     /// Has the health that follows from all evidence.
     pub judged: &'s ServiceEntry,
-    /// Disregards the hosts that have failed in gossip. `None` if that changes nothing, and in a former replica.
+    /// Disregards the hosts that have failed in gossip. `None` if that changes nothing, or if the last resort is off.
     last_resort: Option<&'s ServiceEntry>,
 }
 
@@ -51,13 +51,13 @@ impl AnswerContext<'_> {
         instances.len() < count
     }
 
-    /// Returns whether a name with these instances gets the last resort. A former replica has none.
+    /// Returns whether a name with these instances gets the last resort.
     pub(crate) fn needs_last_resort<'i>(
         &self,
         mut instances: impl Iterator<Item = &'i Instance>,
         criteria: Criteria,
     ) -> bool {
-        !self.is_former && !instances.any(|instance| self.judge(instance, criteria).is_healthy())
+        self.has_last_resort && !instances.any(|instance| self.judge(instance, criteria).is_healthy())
     }
 
     /// Calls `read` with the instances that a prepared query or the target selects, at the port in `lookup`.
@@ -80,7 +80,7 @@ impl AnswerContext<'_> {
         let hosts = self.failed_hosts.filter(|_| criteria.uses_failed_hosts());
         let marked = hosts.map(|hosts| fast::mark_failed(service, hosts));
         read(match marked.as_ref().and_then(fast::Marked::service) {
-            Some(judged) => Candidates { judged, last_resort: (!self.is_former).then_some(service) },
+            Some(judged) => Candidates { judged, last_resort: self.has_last_resort.then_some(service) },
             None => Candidates::only(service),
         })
     }

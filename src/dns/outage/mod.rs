@@ -3,6 +3,7 @@
 mod evidence;
 pub(crate) mod former;
 pub(crate) mod freshness;
+mod last_resort;
 
 pub(crate) use evidence::Candidates;
 pub use freshness::{CatalogState, Freshness};

@@ -20,7 +20,7 @@ use crate::{
     },
     zones::{Found, RecordSet, StaticZones},
 };
-use lictor_catalog::Catalog;
+use lictor_catalog::{Catalog, FailedHosts};
 
 /// Maximum number of instances of another service that are read for a response.
 pub const INSTANCES_MAX: usize = 512;
@@ -106,6 +106,7 @@ impl AnswerContext<'_> {
             zone_bytes,
             prepared_query: None,
             target: None,
+            has_last_resort: !self.is_former,
             ..*self
         };
         if let (Some(other), Some(replica)) = (other, &replica) {
@@ -158,6 +159,16 @@ impl AnswerContext<'_> {
         instances_max: usize,
         random: &mut fastrand::Rng,
     ) -> Answer {
+        if self.failed_hosts.is_some_and(FailedHosts::sees_majority)
+            && self.has_last_resort
+            && matches!(lookup, Lookup::Service { .. })
+        {
+            let context = AnswerContext { has_last_resort: false, ..*self };
+            let answer = context.draw_planned(lookup, is_other, instances_max, random);
+            if answer.rcode.is_none() {
+                return answer;
+            }
+        }
         let name = (self.name, self.zones.split(self.name).unwrap_or(0));
         let rules = Rules::find(self.catalog, (self.datacenter.name(), is_other), name, lookup);
         let answer = match (self.draw_by_policy(rules, lookup, instances_max, random), rules) {

@@ -53,6 +53,9 @@ pub struct AnswerContext<'a> {
     pub is_replica: bool,
     /// Whether `catalog` is the replica from before the servers lost their data.
     pub is_former: bool,
+    /// Whether a name without a healthy instance gets those whose hosts have failed in gossip. It is off in a former
+    /// replica, and while the failover is tried first.
+    pub has_last_resort: bool,
     /// The hosts whose instances are left out, and the reports of agents. For a current catalog, these are the
     /// corrections.
     pub failed_hosts: Option<&'a FailedHosts>,

@@ -112,6 +112,7 @@ impl Responder {
         let mut context = request.context(catalog, &self.zones, self.forwarding, limits);
         // A gRPC client would give an instance with two SRV records twice its share.
         context.has_second_targets = self.recording.is_none();
+        context.has_last_resort &= self.has_last_resort;
         if let Some(trace) = &mut self.trace {
             trace.add_instances(&context, lookup);
         }
@@ -328,6 +329,7 @@ pub(super) fn plain_context<'a>(
         has_second_targets: true,
         is_replica,
         is_former: view.is_former(),
+        has_last_resort: !view.is_former(),
         failed_hosts: view
             .failed_hosts
             .and_then(|hosts| if view.is_stale() { Some(hosts) } else { hosts.corrections() }),

@@ -25,6 +25,7 @@ use crate::{
     stats::{QueryStats, query_log},
     transfer::query::is_wanted,
 };
+use lictor_catalog::FailedHosts;
 use lictor_io::telemetry::Counter;
 
 /// Answers queries. Each thread has its own, because it contains a random number generator and reused
@@ -39,6 +40,8 @@ pub struct Responder {
     /// both ways.
     pub(super) fast: bool,
     pub(crate) forwarding: Forwarding,
+    /// Whether the last resort may answer. It is off while the failover is tried first.
+    pub(crate) has_last_resort: bool,
     /// The port at which the queries arrive. 0 unless they come from a listener.
     port: u16,
     /// Whether a server has found that the queried reverse name exists.
@@ -95,6 +98,7 @@ impl Responder {
             texts: Default::default(),
             fast: true,
             forwarding: Forwarding::Failed(NOT_READY),
+            has_last_resort: true,
             port: 0,
             reverse_exists: false,
             signs: true,
@@ -309,6 +313,12 @@ impl Responder {
                 &lookup,
                 self.answer_forwarded_target(&query, target, &mut limits, out),
             );
+        }
+        if view.failed_hosts.is_some_and(FailedHosts::sees_majority)
+            && matches!(lookup, Lookup::Service { .. } | Lookup::Query(_))
+        {
+            let query = CatalogLookup { view, other: None, catalog_query: &catalog_query, lookup: &lookup };
+            return Attempt::of_lookup(&lookup, self.answer_with_failover_first(&query, &mut limits, out));
         }
         Attempt::of_lookup(
             &lookup,

@@ -304,10 +304,17 @@ fn explain_response(
     response: &[u8],
 ) -> Explanation {
     let explanation = explain_with(view, (forwarding, gathered), reader, query, response);
-    if explanation.has_reasons || !explanation.response.is_stale() {
+    let has_answered =
+        |explanation: &Explanation| explanation.instances.iter().any(|instance| instance.answered);
+    // A client agent runs the failover of a prepared query itself only if no server responds.
+    let lacks_failover =
+        forwarding == Forwarding::All && !explanation.query.is_empty() && !has_answered(&explanation);
+    if explanation.has_reasons && !lacks_failover || !explanation.response.is_stale() {
         return explanation;
     }
     // No server has responded, so the response comes from the replica.
     let view = View { state: CatalogState::Stale, ..*view };
-    explain_with(&view, (Forwarding::Failed(NO_SERVER), Gathered::default()), reader, query, response)
+    let of_replica =
+        explain_with(&view, (Forwarding::Failed(NO_SERVER), Gathered::default()), reader, query, response);
+    if explanation.has_reasons && !has_answered(&of_replica) { explanation } else { of_replica }
 }

@@ -1,6 +1,10 @@
 //! Follows the members that have failed and the reports of members, at a cost that depends only on the changes.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
 
 use imbl::ordmap::DiffItem;
 use uuid::Uuid;
@@ -16,9 +20,13 @@ use lictor_io::health_timers::WRITE_WAIT;
 pub struct Receiver {
     members: Members,
     failed: BTreeMap<Key, Option<Uuid>>,
+    /// The members in `failed` that have left. They do not count for a majority.
+    left: BTreeSet<Key>,
     /// The members in `failed` that the catalog may still have as healthy.
     unwritten: BTreeMap<Key, Unwritten>,
     reports: BTreeMap<Key, Received>,
+    /// Whether members must sign their tags, so that a report proves that its host runs.
+    are_signed: bool,
     is_changed: bool,
     /// When the catalog was last stale. `None` once it has the reported changes, or if it was not stale with a report.
     last_stale: Option<Instant>,
@@ -45,6 +53,7 @@ struct Received {
 impl Receiver {
     /// Reads the members that differ from those of the last call.
     pub fn follow(&mut self, members: Members, now: Instant) {
+        let saw_majority = self.sees_majority();
         let before = std::mem::replace(&mut self.members, members.clone());
         for item in before.diff(&members) {
             match item {
@@ -54,11 +63,31 @@ impl Receiver {
                 }
                 DiffItem::Remove(name, _) => {
                     self.unwritten.remove(name);
+                    self.left.remove(name);
                     self.is_changed |=
                         self.failed.remove(name).is_some() | self.reports.remove(name).is_some()
                 }
             }
         }
+        self.is_changed |= !self.failed.is_empty() && self.sees_majority() != saw_majority;
+    }
+
+    /// Sets whether members must sign their tags.
+    pub fn set_signed(&mut self, are_signed: bool, now: Instant) {
+        if std::mem::replace(&mut self.are_signed, are_signed) == are_signed {
+            return;
+        }
+        for (name, member) in &self.members.clone() {
+            if member.status == Status::Alive {
+                self.member_changed(name, member, Unwritten::Answered, now);
+            }
+        }
+    }
+
+    /// Returns whether more than half of the members are alive.
+    fn sees_majority(&self) -> bool {
+        let alive = self.members.len() - self.failed.len();
+        2 * alive > self.members.len() - self.left.len()
     }
 
     /// Forgets the failures and reports that a current catalog has replaced. Returns whether the catalogs must count as stale
@@ -96,7 +125,14 @@ impl Receiver {
         self.reports.retain(|name, received| {
             // The failed instances of a member that has failed, too, must not return until the leader has written that.
             let awaits_leader = self.unwritten.contains_key(name) && received.report.failures().is_some();
-            received.ended.is_none_or(|at| (confirmed < at || awaits_leader) && differs(name, received))
+            // The leader writes the return of a host only after its report has ended. Its instances must stay until then.
+            let mut nodes = catalogs.clone().filter_map(|catalog| catalog.node(name));
+            let awaits_return = self.last_stale.is_some()
+                && received.report.is_host_alive()
+                && nodes.any(|node| !is_healthy(node, None));
+            received.ended.is_none_or(|at| {
+                (confirmed < at || awaits_leader || awaits_return) && differs(name, received)
+            })
         });
         self.is_changed |= self.reports.len() < count;
         self.last_stale = self
@@ -120,7 +156,7 @@ impl Receiver {
         &self.cut_off
     }
 
-    fn has_reports(&self) -> bool {
+    pub fn has_reports(&self) -> bool {
         !self.reports.is_empty()
     }
 
@@ -156,7 +192,12 @@ impl Receiver {
         // Access control does not check reports, so only the leader may put an instance into a current catalog.
         let failures =
             received().filter_map(|(name, it)| Some((name.clone(), Arc::new(it.report.failures()?))));
-        Some(FailedHosts::new(failed, reports).with_corrections(FailedHosts::new(left_out, failures)))
+        let corrections = FailedHosts::new(left_out, failures).with_majority(self.sees_majority());
+        Some(
+            FailedHosts::new(failed, reports)
+                .with_majority(self.sees_majority())
+                .with_corrections(corrections),
+        )
     }
 
     /// Records the new state of a member. `if_failed` applies if it has failed or left.
@@ -171,17 +212,29 @@ impl Receiver {
         } else {
             self.unwritten.entry(name.clone()).or_insert(if_failed);
         }
+        if member.status == Status::Left {
+            self.left.insert(name.clone());
+        } else {
+            self.left.remove(name);
+        }
+        let alive_at = (self.are_signed && member.status == Status::Alive).then(|| member.address.ip());
         let former = self.reports.remove(name);
         let report = match id.zip(member.tag(TAG)).and_then(|(id, text)| HealthReport::parse(id, text)) {
             // An agent also leaves when it restarts. Its failed instances must not return because of that.
             _ if member.status == Status::Left => {
                 let known = former.as_ref().filter(|it| Some(it.report.node_id()) == id);
-                known.and_then(|it| it.report.failures()).map(|report| (Arc::new(report), true))
+                known
+                    .and_then(|it| it.report.failures())
+                    .map(|report| (Arc::new(report.with_host_alive_at(None)), true))
             }
-            Some(report) => Some((Arc::new(report), member.status == Status::Failed)),
-            None => {
-                former.as_ref().map(|it| (it.report.clone(), true)).filter(|it| Some(it.0.node_id()) == id)
+            Some(report) => {
+                Some((Arc::new(report.with_host_alive_at(alive_at)), member.status == Status::Failed))
             }
+            None => former.as_ref().filter(|former| Some(former.report.node_id()) == id).map(|former| {
+                // A report from before a failure says nothing about the time after it.
+                let alive_at = alive_at.filter(|_| former.report.is_host_alive());
+                (Arc::new(HealthReport::clone(&former.report).with_host_alive_at(alive_at)), true)
+            }),
         };
         self.is_changed |= report.as_ref().map(|(report, _)| report) != former.as_ref().map(|it| &it.report);
         if let Some((report, has_ended)) = report {

@@ -36,8 +36,15 @@ pub async fn run(
     let path = file.clone();
     let bytes = spawn_blocking(move || atomic_file::read(&path?).ok()?).await.ok().flatten();
     let saved = bytes.map(|bytes| Text::from(String::from_utf8_lossy(&bytes)));
-    let mut sender = Sender::new(node_id, saved.as_ref().and_then(|text| HealthReport::parse(node_id, text)));
+    let mut former = saved.as_ref().and_then(|text| HealthReport::parse(node_id, text));
     let (to_save, unsaved) = watch::channel(saved);
+    if let Some(report) = former.take_if(|_| registrations.has_booted()) {
+        // The programs have stopped since that report, so their checks must pass again.
+        former = report.failures();
+        to_save.send_replace(former.as_ref().map(|report| report.to_string().into()));
+    }
+    let mut sender = Sender::new(node_id, former);
+    sender.has_booted = registrations.has_booted();
     let report = async {
         let (mut tag, mut seen_changes, mut was_cut_off) = (Tag::default(), None, false);
         loop {

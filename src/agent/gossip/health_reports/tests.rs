@@ -267,3 +267,27 @@ fn member_is_cut_off_while_its_report_differs_from_a_current_catalog() {
         assert_eq!(!receiver.cut_off().is_empty(), expected, "after {secs} s");
     }
 }
+
+/// A step has the status of a member and its report, and whether its instance is healthy although its node has failed.
+#[test]
+fn only_a_signed_report_from_after_a_failure_overrides_it() {
+    let catalog = catalog_with_agent("critical");
+    for (are_signed, steps) in [
+        (false, "alive p no"),
+        (true, "alive - no; alive c no; alive p yes; alive - yes"),
+        (true, "alive p yes; failed p no; alive - no; alive p yes; left p no; alive - no"),
+    ] {
+        let mut receiver = Receiver::default();
+        let mut hosts = lictor_catalog::FailedHosts::default();
+        for step in steps.split("; ") {
+            let words: Vec<&str> = step.split(' ').collect();
+            receiver.follow(members(words[0], words[1]), Instant::now());
+            receiver.set_signed(are_signed, Instant::now());
+            hosts = receiver.take_changed([].into_iter()).unwrap_or(hosts);
+            let copy = hosts.apply_reports(catalog.service("web").unwrap());
+            let is_healthy =
+                copy.is_some_and(|web| web.instances().any(|instance| instance.health == Health::Passing));
+            assert_eq!(is_healthy, words[2] == "yes", "{step} in {steps}");
+        }
+    }
+}

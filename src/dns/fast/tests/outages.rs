@@ -74,6 +74,8 @@ fn stale_responses_leave_out_failed_hosts_unless_no_instance_remains() {
         (failed([1]), "node-00001.node.consul", "NOERROR 1 stale"),
     ] {
         assert_eq!(ask(&catalog, CatalogState::Stale, &hosts, name), expected, "{name} without {hosts:?}");
+        let hosts = hosts.with_majority(true);
+        assert_eq!(ask(&catalog, CatalogState::Stale, &hosts, name), expected, "{name} without {hosts:?}");
     }
     let current = ask(&catalog, CatalogState::Current, &failed([1]), "web.service.consul");
     assert_eq!(current, "NOERROR 1 2 3", "the leader decides while there is one");
