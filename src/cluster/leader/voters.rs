@@ -6,7 +6,7 @@
 //!                       the stabilization time
 //! ```
 //!
-//! A read replica stays a learner.
+//! A read replica stays a learner. A dead invited server stays a voter if fewer than three would remain.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -50,6 +50,8 @@ pub struct Input<'a> {
     pub servers: &'a [Server],
     /// The Raft IDs of the other servers that answer heartbeats. Polls notice a failure later, and skip servers that have left.
     pub answering: Vec<u64>,
+    /// The Raft IDs of the invited servers, which are expected to return after a failure.
+    pub invited: Vec<u64>,
     pub autopilot: &'a Autopilot,
     pub datacenter_id: Uuid,
     /// Term and index of the last entry in the leader's log.
@@ -346,11 +348,17 @@ impl Voters {
 
     /// Removes one dead server. Servers that gossip does not know come first, and in each group those without a vote.
     fn remove_dead(&self, input: &Input, now: Instant) -> Option<Action> {
-        let voters = input.servers.iter().filter(|server| server.votes).count() as u64;
         let is_dead = |server: &&Server| {
             matches!(status(input, server), None | Some(Status::Failed)) && self.is_silent(input, server, now)
         };
-        let is_removable = |server: &&Server| !server.votes || voters > input.autopilot.min_quorum;
+        let is_removable = |server: &&Server| {
+            let voter =
+                |voter: &Server| Voter { is_going: voter.id == server.id, responds: self.responds(voter) };
+            let voters = Vec::from_iter(input.servers.iter().filter(|server| server.votes).map(voter));
+            let exit = if input.invited.contains(&server.id) { Exit::Fails } else { Exit::Leaves };
+            let keeps_min_quorum = !server.votes || voters.len() as u64 > input.autopilot.min_quorum;
+            keeps_min_quorum && may_go(&voters, exit).is_ok()
+        };
         let dead = self.others(input).filter(is_dead).filter(is_removable);
         let server = dead.min_by_key(|server| (status(input, server).is_some(), server.votes))?;
         let failed = status(input, server).map(|_| server.name.clone());
@@ -362,6 +370,8 @@ impl Voters {
             !server.votes
                 && status(input, server) == Some(Status::Alive)
                 && may_vote(input, server)
+                // A server that refuses this leader looks healthy while it follows another one in the same term.
+                && input.answering.contains(&server.id)
                 && self.is_stable(input, server, now)
         };
         // A leader that was elected during its own removal has lost its vote.

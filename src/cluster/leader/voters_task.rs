@@ -25,7 +25,7 @@ use crate::{
     server_member::{ServerMember, ServerMembers, server_members},
     server_view::ServerView,
 };
-use lictor_catalog::{Autopilot, Command, SetAutopilot, Subscribe, Target, Text, fold_key};
+use lictor_catalog::{Autopilot, Catalog, Command, SetAutopilot, Subscribe, Target, Text, fold_key};
 use lictor_gossip::{Members, Pool, Status};
 use lictor_io::{
     mutex::lock,
@@ -125,6 +125,7 @@ impl VotersTask {
                     members: &pool,
                     servers: &servers,
                     answering: raft.answering(),
+                    invited: self.invited(&raft.catalog(), &servers),
                     autopilot: configured.unwrap_or(&stored),
                     datacenter_id,
                     last_log: (last_term, last_index),
@@ -224,6 +225,15 @@ impl VotersTask {
                 Ok(()) = members.changed() => {}
             }
         }
+    }
+
+    /// Returns the Raft IDs of the servers that still have their node and the token of an invited host.
+    fn invited(&self, catalog: &Catalog, servers: &[Server]) -> Vec<u64> {
+        let is_invited = |server: &&Server| {
+            catalog.node_by_id(server.node_id).is_some()
+                && catalog.host_tokens(&self.datacenter, &server.name).next().is_some()
+        };
+        servers.iter().filter(is_invited).map(|server| server.id).collect()
     }
 
     /// Writes the configured settings of autopilot, unless the datacenter has some.

@@ -16,7 +16,13 @@ pub enum Exit {
     Leaves,
     /// It loses its certificate, but still counts as a voter. That harms only a quorum that exists.
     CutOff,
+    /// It is an invited server that does not respond, and the leader would take its vote without an operator.
+    Fails,
 }
+
+/// Number of voters below which a failed invited server keeps its vote. Two voters tolerate no more failures than three with
+/// a dead one, and the dead one could not restore their quorum when it returns.
+const VOTERS_MIN: usize = 3;
 
 /// Error if a datacenter needs a server.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -33,13 +39,28 @@ pub fn may_go(all: &[Voter], exit: Exit) -> Result<(), EndsQuorum> {
     let has_quorum = 2 * all.iter().filter(|voter| voter.responds).count() > all.len();
     let alive = all.iter().filter(|voter| voter.responds && !voter.is_going).count();
     let voters = all.iter().filter(|voter| exit == Exit::CutOff || !voter.is_going).count();
-    let is_harmless = 2 * alive > voters || exit == Exit::CutOff && !has_quorum;
+    let is_harmless = match exit {
+        Exit::Leaves => 2 * alive > voters,
+        Exit::CutOff => 2 * alive > voters || !has_quorum,
+        Exit::Fails => 2 * alive > voters && voters >= VOTERS_MIN.min(all.len()),
+    };
     if is_harmless { Ok(()) } else { Err(EndsQuorum { alive, voters }) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_invited_server_goes_only_if_three_voters_remain() {
+        for (servers, expected) in
+            [("aBC", false), ("aBCD", true), ("aBCDe", true), ("aBcd", false), ("B", true)]
+        {
+            let voter = |name: char| Voter { is_going: name == 'a', responds: name.is_uppercase() };
+            let voters = Vec::from_iter(servers.chars().map(voter));
+            assert_eq!(may_go(&voters, Exit::Fails).is_ok(), expected, "{servers}");
+        }
+    }
 
     #[test]
     fn server_goes_only_if_the_others_keep_a_quorum() {

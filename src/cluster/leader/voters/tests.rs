@@ -48,6 +48,7 @@ impl Scene {
             members,
             servers,
             answering: self.running.values().map(|server| server.raft_id).collect(),
+            invited: Vec::new(),
             autopilot,
             datacenter_id: DATACENTER,
             last_log: LAST_LOG,
