@@ -152,6 +152,7 @@ pub struct Raft {
     supervisor: Supervisor,
     /// Receives the results of the commands of this leader, and of the requests to another one.
     failed_writes: Job,
+    must_rejoin: bool,
     peer: Peer,
 }
 
@@ -223,6 +224,7 @@ impl Raft {
         let (published, waiters) = (Published::default(), Arc::new(Waiters::default()));
         let start = Instant::now();
         let state_machine = storage.state_machine(published.clone(), waiters.clone()).await?;
+        let must_rejoin = storage.must_rejoin();
         let Storage { log, snapshots, space, folder } = storage;
         let snapshots_written = state_machine.snapshots_written().clone();
         let (changes, supervisor) = (state_machine.changes().clone(), state_machine.supervisor.clone());
@@ -294,6 +296,7 @@ impl Raft {
             sampler: Arc::new(Mutex::new(sampler)),
             failed_writes: supervisor.job(Code::WritesFail),
             supervisor,
+            must_rejoin,
             peer,
         };
         let (writer, own) = (batch::Writer::new(raft.clone()), raft.clone());
@@ -303,8 +306,10 @@ impl Raft {
             let compaction = reserved.run(compaction);
             let _have_stopped = tokio::join!(elections, compaction, writer.run(waiting, shutdown));
             drop(thread);
-            if own.network.stop_reason() == Some(StopReason::LogIsIncomplete) && folder.is_dir() {
-                Storage::move_aside(&folder);
+            match own.network.stop_reason().filter(|_| folder.is_dir()) {
+                Some(StopReason::LogIsIncomplete) => Storage::move_aside(&folder),
+                Some(StopReason::LogHasDiverged(_)) => Storage::prepare_rejoin(&folder),
+                Some(StopReason::IdInUse(_)) | None => {}
             }
         });
         Ok((raft, task))
@@ -518,6 +523,24 @@ impl Raft {
     /// Returns the address of another server with the same data, if Raft has stopped because of that one.
     pub fn twin(&self) -> Option<SocketAddr> {
         if let Some(StopReason::IdInUse(address)) = self.network.stop_reason() { Some(address) } else { None }
+    }
+
+    /// Returns whether Raft has stopped in order to start again with the data of the leader.
+    #[doc(hidden)]
+    pub fn has_diverged(&self) -> bool {
+        matches!(self.network.stop_reason(), Some(StopReason::LogHasDiverged(_)))
+    }
+
+    /// Returns whether this server has given up a diverged log. Its datacenter exists, so it must not create one.
+    #[doc(hidden)]
+    pub fn must_rejoin(&self) -> bool {
+        self.must_rejoin
+    }
+
+    /// Returns the address of a leader that this server keeps refusing, because their logs have diverged.
+    #[doc(hidden)]
+    pub fn refused_leader(&self) -> Option<SocketAddr> {
+        self.network.refusals().lasting(Instant::now())
     }
 
     /// Returns the ID of this server in Raft.

@@ -50,7 +50,8 @@ impl BootstrapTask {
         BootstrapTask { identity, raft, rpc, members, is_joining: watch::Sender::new(false), bootstrap }
     }
 
-    /// Runs until this server has data: its own new datacenter, or the entries of a leader that has added it.
+    /// Runs until this server has data: its own new datacenter, or the entries of a leader that has added it. A server that
+    /// must rejoin returns at once.
     ///
     /// # Errors
     /// If Raft has stopped.
@@ -58,7 +59,7 @@ impl BootstrapTask {
         let (mut members, mut is_joining) = (self.members.clone(), self.is_joining.subscribe());
         let mut answers = JoinSet::new();
         let mut event: Option<Event> = None;
-        while !self.raft.has_data() {
+        while !self.raft.has_data() && !self.raft.must_rejoin() {
             // This is read first, so that the members include those of a join that has just ended.
             let still_joins = *is_joining.borrow_and_update();
             let servers = server_members(&members.borrow_and_update(), &self.identity.datacenter);

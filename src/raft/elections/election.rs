@@ -387,7 +387,8 @@ impl Election {
     /// Returns whether to pass the vote request of another server to openraft. If so, the read lease ends, because
     /// openraft may vote for the other server.
     pub fn vote_requested(&mut self, now: Instant) -> bool {
-        if self.may_read(now) {
+        // The only voter may be an old image, which has forgotten what it has confirmed to the candidate.
+        if self.may_read(now) || self.is_alone() {
             return false;
         }
         self.leading.lease_from = Some(now);

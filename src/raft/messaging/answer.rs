@@ -19,6 +19,7 @@ use tokio::{
 use uuid::Uuid;
 
 use super::{
+    leader_check::{LeaderCheck, Origin},
     messages::{self, Envelope, Request, Response, decode, encode, padding},
     network::Network,
 };
@@ -116,7 +117,9 @@ impl Drop for Connection {
 impl Responder {
     /// Answers one request. An error is a text for the other server, which tries again later.
     async fn answer(self, request: Bytes, state: Arc<State>) -> Result<Bytes, String> {
-        let Envelope { from, to, node_id, address, process, datacenter, request } = decode(&request)?;
+        let Envelope { from, to, node_id, address, process, datacenter, is_only_voter, request } =
+            decode(&request)?;
+        let origin = Origin { id: from, process, address, is_only_voter };
         if to != self.network.id() {
             return Err(format!("this is the server {}, not {to}", self.network.id()));
         }
@@ -139,10 +142,10 @@ impl Responder {
         if matches!(request, Request::Snapshot { .. }) {
             // Even an empty part can complete a large snapshot.
             let workers = self.network.executors().workers.clone();
-            let response = workers.run(async move { self.respond(from, request, &state).await }).await;
+            let response = workers.run(async move { self.respond(origin, request, &state).await }).await;
             return encode(&response.map_err(|stopped| stopped.to_string())??);
         }
-        encode(&self.respond(from, request, &state).await?)
+        encode(&self.respond(origin, request, &state).await?)
     }
 
     /// Returns the address of another process with the same Raft ID as the sender.
@@ -152,8 +155,13 @@ impl Responder {
         self.processes.other_process(&self.network, (from, process), address, configured).await
     }
 
-    async fn respond(&self, from: ServerId, request: Request, state: &State) -> Result<Response, String> {
+    async fn respond(&self, origin: Origin, request: Request, state: &State) -> Result<Response, String> {
+        let from = origin.id;
+        let check = LeaderCheck { network: &self.network, consensus: &self.consensus, log: &self.log };
         match request {
+            Request::Credentials(committed) => {
+                check.credentials(from, committed).await.map(Response::Credentials)
+            }
             Request::Ping => Ok(self.done()),
             Request::Probe { limit_millis, .. } => {
                 let has_synced =
@@ -201,10 +209,12 @@ impl Responder {
                 Ok(self.done())
             }
             Request::Heartbeat { vote, applied, committed, trial_millis } => {
+                check.admit(origin, vote.into(), &[committed.map(LogId::from)]).await?;
                 let committed = committed.map(LogId::from).filter(|entry| self.has_unapplied(*entry));
                 self.heartbeat(vote.into(), applied, committed, trial_millis.map(Duration::from_millis)).await
             }
             Request::Snapshot { vote, part, is_first, is_last } => {
+                check.admit(origin, vote.into(), &[]).await?;
                 let mut arriving = state.snapshot.lock().await;
                 // If this part fails, the next one begins an incomplete snapshot, which is rejected at its end.
                 let (mut receiver, start) = match arriving.take().filter(|_| !is_first) {
@@ -251,6 +261,9 @@ impl Responder {
                 };
                 let bytes = entries.iter().map(Bytes::len).sum::<usize>() as u64;
                 let entries = (first..).zip(entries).map(decode).collect::<Result<Vec<_>, _>>()?;
+                let mut mentioned = Vec::from_iter(entries.iter().map(|entry| Some(entry.log_id)));
+                mentioned.extend([previous, committed].map(|entry| entry.map(LogId::from)));
+                check.admit(origin, vote.into(), &mentioned).await?;
                 // A new leader may send entries again that this server has. Its own first entry has no commands;
                 // without it, the leader could not even answer reads.
                 let own_last = self.log.last().map_or(0, |last| last.index);

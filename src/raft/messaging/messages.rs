@@ -1,6 +1,6 @@
 //! Messages between servers about Raft, in MessagePack with field names. They change only by new fields and variants.
 
-use std::{net::SocketAddr, ops::Not};
+use std::{collections::BTreeSet, net::SocketAddr, ops::Not};
 
 use bytes::Bytes;
 use openraft::{LogId, Vote};
@@ -30,6 +30,9 @@ pub struct Envelope {
     /// ID of the sender's datacenter. `None` if the sender has no data yet.
     #[serde(default)]
     pub datacenter: Option<Uuid>,
+    /// Whether the sender is the only voter of its log. Servers before 0.4.0 do not send it.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_only_voter: bool,
     pub request: Request,
 }
 
@@ -87,6 +90,31 @@ pub enum Request {
     LogIsIncomplete { confirmed: StoredLogId },
     /// Asks whether the receiver gets large packets, and syncs a write within this time.
     Probe { limit_millis: u64, padding: Bytes },
+    /// Asks a leader why the sender should follow it.
+    Credentials(Committed),
+}
+
+/// The committed part of a server's log.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Committed {
+    pub last: Option<StoredLogId>,
+    /// The entry with the newest Raft configuration. `None` if that is not committed.
+    pub configuration: Option<StoredLogId>,
+    /// The voters of that configuration. There are two sets while they change.
+    pub voters: Vec<BTreeSet<ServerId>>,
+}
+
+/// The response of a leader to a server that doubts it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Credentials {
+    /// Whether its log has the committed entries of that server. `None` if a snapshot has replaced that part.
+    pub has_entries: Option<bool>,
+    /// The voters that follow it now, including itself, but not that server. It is empty without a majority.
+    pub supporters: Vec<ServerId>,
+    /// How often `lictor operator raft recover` was run on its data.
+    pub recoveries: u64,
 }
 
 /// State of a server that has accepted a request.
@@ -135,6 +163,7 @@ pub enum Response {
     Conflict,
     /// Another process with the same Raft ID as the sender runs at this address.
     IdInUse(SocketAddr),
+    Credentials(Credentials),
     /// The receiver of a probe has synced a write in time.
     Probed {
         padding: Bytes,

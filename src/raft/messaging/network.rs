@@ -23,7 +23,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::messages::{Envelope, Request, Response, decode, encode};
+use super::{
+    divergence::Refusals,
+    messages::{Envelope, Request, Response, decode, encode},
+};
 use crate::{
     Peer, ServerId, Types,
     elections::election::Election,
@@ -31,7 +34,7 @@ use crate::{
     publish::Published,
     snapshots::snapshot_transfer::Reader,
     stop_reason::StopReason,
-    storage::format,
+    storage::{format, recover::INDEX_GAP},
     writes::{
         commit_delay::{COMMIT_DELAY, CommitDelay},
         entry_cost::{INLINE_BYTES_MAX, command_bytes},
@@ -92,6 +95,7 @@ struct Shared {
     /// The last entry that each server has confirmed to this one, and the vote under which it did.
     confirmed: Mutex<Confirmed>,
     space_reports: Mutex<SpaceReports>,
+    refusals: Mutex<Refusals>,
     stop_reason: watch::Sender<Option<StopReason>>,
 }
 
@@ -131,6 +135,7 @@ impl Network {
             answered: Notify::new(),
             confirmed: Mutex::default(),
             space_reports: Mutex::default(),
+            refusals: Mutex::default(),
             stop_reason: watch::Sender::default(),
         }))
     }
@@ -177,6 +182,15 @@ impl Network {
         self.0.published.load().as_ref().and_then(|catalog| catalog.datacenter_id())
     }
 
+    /// Returns how often `lictor operator raft recover` has raised the index of the catalog.
+    pub(crate) fn recoveries(&self) -> u64 {
+        self.0.published.load().as_ref().map_or(0, |catalog| catalog.index() / INDEX_GAP)
+    }
+
+    pub(crate) fn refusals(&self) -> MutexGuard<'_, Refusals> {
+        lock(&self.0.refusals)
+    }
+
     pub fn send<'a>(
         &'a self,
         to: ServerId,
@@ -186,6 +200,7 @@ impl Network {
     ) -> BoxFuture<'a, Result<Response, LaneError>> {
         Box::pin(async move {
             let own = &self.0.peer;
+            let is_only_voter = self.election().is_alone();
             let envelope = Envelope {
                 from: self.0.id,
                 to,
@@ -193,6 +208,7 @@ impl Network {
                 address: Some(own.address),
                 process: self.0.process,
                 datacenter: self.datacenter_id(),
+                is_only_voter,
                 request,
             };
             let request = encode(&envelope).map_err(LaneError::Rejected)?;

@@ -125,6 +125,16 @@ impl Log {
         self.rows(|rows| rows.last)
     }
 
+    /// Returns the last entry that this server knows to be committed.
+    pub fn committed(&self) -> Option<LogId<u64>> {
+        self.rows(|rows| rows.committed.max(rows.purged))
+    }
+
+    /// Returns the saved vote.
+    pub fn vote(&self) -> Option<Vote<u64>> {
+        self.rows(|rows| rows.vote)
+    }
+
     /// Returns whether this server has a log, or has taken part in an election.
     pub fn has_data(&self) -> bool {
         self.rows(|rows| rows.last.is_some() || rows.vote.is_some_and(|vote| vote.leader_id.term > 0))

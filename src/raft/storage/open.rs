@@ -13,7 +13,7 @@ use crate::{
     snapshots::snapshot_store::Snapshots,
     state_machine::StateMachine,
 };
-use lictor_io::{clock, disk::sync_all};
+use lictor_io::{atomic_file, clock, disk::sync_all};
 
 /// The log and the snapshots of this server.
 pub struct Storage {
@@ -23,6 +23,9 @@ pub struct Storage {
     /// The folder that contains both, for error messages.
     pub folder: PathBuf,
 }
+
+/// An empty file in the folder of a server that has moved a diverged log aside.
+const REJOIN_FILE: &str = "rejoin";
 
 impl Storage {
     /// Creates a storage for a server that stores nothing on disk.
@@ -61,8 +64,7 @@ impl Storage {
     /// Moves the folder aside, because its log lacks entries that this server has confirmed. The next start creates a
     /// new log with another Raft ID.
     pub fn move_aside(folder: &Path) {
-        let time = clock::utc().format("%Y%m%d-%H%M%S");
-        let aside = folder.with_extension(format!("incomplete-{time}"));
+        let aside = path_aside(folder);
         match fs::rename(folder, &aside) {
             Ok(()) => tracing::warn!(
                 folder = %aside.display(),
@@ -74,6 +76,28 @@ impl Storage {
                 "could not move the incomplete log aside: move it away before you start this server again"
             ),
         }
+    }
+
+    /// Moves the folder of a diverged log aside, and creates one for which [`Storage::must_rejoin`] is true.
+    pub fn prepare_rejoin(folder: &Path) {
+        let aside = path_aside(folder);
+        let moved = fs::rename(folder, &aside).and_then(|()| fs::create_dir(folder));
+        let moved = moved.map_err(|error| format!("{}: {error}", folder.display()));
+        match moved.and_then(|()| atomic_file::write(&folder.join(REJOIN_FILE), b"")) {
+            Ok(()) => tracing::warn!(
+                folder = %aside.display(),
+                "moved the diverged log aside: this server receives all data from the leader"
+            ),
+            Err(error) => tracing::error!(
+                error,
+                "could not move the diverged log aside: stop this server, and move it away"
+            ),
+        }
+    }
+
+    /// Returns whether the folder has replaced that of a diverged log.
+    pub fn must_rejoin(&self) -> bool {
+        self.folder.join(REJOIN_FILE).exists()
     }
 
     /// Creates the state machine, continues it from the newest snapshot, and publishes its catalog.
@@ -93,4 +117,10 @@ impl Storage {
         connected.map_err(|fault| Damage { path: self.folder.clone(), fault }.to_string())?;
         Ok(state_machine)
     }
+}
+
+/// Returns a new name for the folder of a log that this server gives up.
+fn path_aside(folder: &Path) -> PathBuf {
+    let time = clock::utc().format("%Y%m%d-%H%M%S");
+    folder.with_extension(format!("incomplete-{time}"))
 }

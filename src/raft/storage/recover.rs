@@ -87,7 +87,7 @@ impl Recovery {
 
 /// Number that a recovery adds to the index of the catalog. It must be larger than the number of writes that this
 /// server lacks.
-const INDEX_GAP: u64 = 1 << 32;
+pub const INDEX_GAP: u64 = 1 << 32;
 /// Size of the rows in a log entry.
 const ENTRY_BYTES: usize = 1 << 20;
 

@@ -71,6 +71,16 @@ impl Election {
         recent.map(|(server, _)| *server).collect()
     }
 
+    /// Returns the voters that accept the heartbeats of this leader, including itself. It is empty without a majority.
+    pub fn supporters(&self, now: Instant) -> Vec<ServerId> {
+        if !self.may_read(now) {
+            return Vec::new();
+        }
+        let recent = self.leading.accepted.iter().filter(|(_, sent)| now - **sent < self.timing.lost);
+        let servers = recent.map(|(server, _)| *server).chain([self.id]);
+        servers.filter(|server| self.status.voters.contains(*server)).collect()
+    }
+
     /// Records that this server has applied the first entry of its term, so that it has all confirmed writes.
     pub fn first_entry_applied(&mut self, term: u64) {
         self.leading.is_ready |= self.leading.term == Some(term);
