@@ -4,7 +4,7 @@
 use std::{
     net::SocketAddr,
     pin::{Pin, pin},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -28,6 +28,8 @@ pub struct Router {
     /// How long requests of clients are held while there is no leader.
     leader_wait: Duration,
     started: Instant,
+    /// Until this time, this server handles no request as the leader.
+    paused_until: OnceLock<Instant>,
 }
 
 /// How current the catalog must be for a request. Writes need [`Consistency::Leader`].
@@ -150,7 +152,24 @@ impl Consistency {
 
 impl Router {
     pub fn new(raft: Raft, addresses: Arc<ServerAddresses>, leader_wait: Duration) -> Router {
-        Router { leadership: raft.leadership(), raft, addresses, leader_wait, started: Instant::now() }
+        Router {
+            leadership: raft.leadership(),
+            raft,
+            addresses,
+            leader_wait,
+            started: Instant::now(),
+            paused_until: OnceLock::new(),
+        }
+    }
+
+    /// Holds requests for this time, as if this server did not lead. Only the first call has an effect.
+    pub(crate) fn pause_once(&self, time: Duration) {
+        self.paused_until.get_or_init(|| Instant::now() + time);
+    }
+
+    /// Returns the end of the pause while it lasts.
+    fn pause_end(&self) -> Option<Instant> {
+        self.paused_until.get().copied().filter(|end| Instant::now() < *end)
     }
 
     /// Returns which server handles a request, if this can be decided without waiting.
@@ -299,7 +318,10 @@ impl Router {
 
     fn situation(&self, consistency: Consistency) -> Situation {
         let may_be_stale = matches!(consistency, Consistency::Stale { .. });
-        let leadership = *self.leadership.borrow();
+        let mut leadership = *self.leadership.borrow();
+        if leadership.leads() && self.pause_end().is_some() {
+            leadership = Leadership::None;
+        }
         Situation {
             leadership,
             may_read: leadership.leads() && self.raft.may_read(),
@@ -331,6 +353,7 @@ impl Router {
         let mut retries = 0;
         loop {
             let mut leadership = self.raft.leadership();
+            let pause_end = self.pause_end().unwrap_or(deadline);
             let decision = decide(consistency, sender, &self.situation(consistency));
             let now = Instant::now();
             let until = match decision {
@@ -347,7 +370,7 @@ impl Router {
                 Decision::Wait if now < self.usable_from() => self.usable_from(),
                 Decision::Wait => deadline,
             };
-            wait_for_change(&mut leadership, until.min(deadline)).await;
+            wait_for_change(&mut leadership, until.min(deadline).min(pause_end)).await;
         }
     }
 }

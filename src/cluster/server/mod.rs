@@ -4,6 +4,7 @@
 //! - `permitted`: the catalog as other agents and DNS clients receive it
 //! - `bootstrap`, `bootstrap_task`: creation of a datacenter by several servers
 //! - `departure`, `operator`, `quorum`: changes of the leader and of the Raft configuration
+//! - `first_contact`: the pause of a server that may be an old image
 //! - `read_replica`: the warning of a read replica that votes
 //! - `sign`, `signing`, `sign_limit`: the certificate authority of the service mesh
 //! - `status`, `health`, `reports`, `absences`, `metrics`: what operators see
@@ -14,6 +15,7 @@ mod bootstrap;
 mod bootstrap_task;
 mod coordinates;
 pub(super) mod departure;
+mod first_contact;
 pub(super) mod health;
 mod invited_members;
 mod last_contacts;
@@ -224,6 +226,7 @@ impl Server {
         tasks.spawn_boxed(self.clone().join_datacenter(stop.clone()));
         spawn_until(tasks, stop, self.clone().compare_with_others());
         spawn_until(tasks, stop, self.clone().identify());
+        spawn_until(tasks, stop, self.clone().watch_first_contact());
     }
 
     /// Creates a datacenter with other servers, or waits until a leader adds this server. After an error, the task ends
