@@ -326,7 +326,11 @@ impl Agent {
                     self.shared.objection.send_replace(Some(Objection::Copy(copy)));
                     return std::future::pending().await;
                 }
-                tracing::error!(reason, "Raft has stopped: this agent stops, too");
+                if self.shared.cluster.raft().is_some_and(|raft| raft.has_diverged()) {
+                    tracing::warn!(reason, "this server must start again with the data of the leader");
+                } else {
+                    tracing::error!(reason, "Raft has stopped: this agent stops, too");
+                }
                 return;
             }
         };
@@ -335,6 +339,12 @@ impl Agent {
             Some(Ok(())) => tracing::error!("a task of the agent ended unexpectedly: the agent stops"),
             None => tracing::error!("all tasks of the agent have ended: the agent stops"),
         }
+    }
+
+    /// Returns whether this server has failed only because it must start again with the data of its leader.
+    #[doc(hidden)]
+    pub fn must_start_again(&self) -> bool {
+        self.shared.cluster.raft().is_some_and(|raft| raft.has_diverged())
     }
 
     /// Stops all parts in order: first DNS and HTTP, then the checks, then the files, and finally Raft or

@@ -64,6 +64,12 @@ fn shared(cluster: &Cluster) -> Vec<Problem> {
     }
     let stall = cluster.raft().and_then(|raft| raft.stall());
     problems.extend(stall.map(|stall| Problem::with_text(Code::ServerStalled, node, stall.to_string())));
+    if let Some(leader) = cluster.raft().and_then(|raft| raft.refused_leader()) {
+        let text = format!(
+            "this server refuses the leader at {leader}, which its voters have not elected, because their logs have diverged"
+        );
+        problems.push(Problem::with_summary(Code::ServerLogDiverged, node, text));
+    }
     let vote = cluster.server().and_then(|server| server.unwanted_vote());
     problems.extend(vote.map(|text| Problem::with_text(Code::ReadReplicaVotes, node, text)));
     if let Some(replica) = cluster.replica() {

@@ -241,7 +241,13 @@ async fn run_agent(
                 agent.stop().await;
                 return stored.map(|()| Ending::StartAgain).map_err(Failure::new);
             }
-            () = agent.failed() => break None,
+            () = agent.failed() => {
+                if !agent.must_start_again() || config.agent.in_memory {
+                    break None;
+                }
+                agent.stop().await;
+                return Ok(Ending::StartAgain);
+            }
             () = leaving.cancelled() => break Some(LifecycleEvent::Leave),
             () = &mut ready, if !is_ready => {
                 is_ready = true;

@@ -228,7 +228,9 @@ fn agent_file(path: &Path) -> Option<usize> {
     let mut parts = path.file_name()?.to_str()?.split('.');
     let name = parts.next()?;
     let extensions = ["json", "pem", "snapshot", "tmp", "unreadable"];
-    let is_own = parts.all(|part| extensions.contains(&part)) || path.ends_with(SNAPSHOT_FILE);
+    let is_old_log = |part: &str| name == "raft" && part.starts_with("incomplete-");
+    let is_own =
+        parts.all(|part| extensions.contains(&part) || is_old_log(part)) || path.ends_with(SNAPSHOT_FILE);
     AGENT_FILES.iter().position(|known| *known == name).filter(|_| is_own)
 }
 

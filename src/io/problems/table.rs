@@ -214,6 +214,9 @@ table! {
         ServerLost = "server_lost",
             "this server has failed and is no longer a Raft peer",
             "start it, add another server, or remove it with `lictor operator raft remove-peer`";
+        ServerLogDiverged = "server_log_diverged",
+            "this server refuses a leader that its voters have not elected, because their logs have diverged",
+            "stop the server that has an old disk or the unwanted data, move `raft` out of its data directory, and start it";
         ServerStalled = "server_stalled",
             "the disk of this server hangs, or it leads and cannot commit",
             "look at the disks of the servers, and at the network between them";
