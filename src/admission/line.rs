@@ -45,10 +45,12 @@ impl InvitationLine {
         format!("{PREFIX}{}", BASE32_NOPAD.encode(&bytes).to_ascii_lowercase())
     }
 
-    /// Replaces the addresses by those of the DNS name. They stay if that does not resolve.
+    /// Puts the addresses of the DNS name first. The others remain, because the name may point to a dead server.
     pub async fn resolve(&mut self) -> std::io::Result<()> {
         if let Some((name, first)) = self.dns_name.as_ref().zip(self.servers.first()) {
-            self.servers = lictor_io::net::lookup(name, first.port()).await?;
+            let named = lictor_io::net::lookup(name, first.port()).await?;
+            self.servers.retain(|server| !named.contains(server));
+            self.servers.splice(..0, named);
         }
         Ok(())
     }
