@@ -49,7 +49,7 @@ impl DataDir {
         let at = |path: &Path, error: io::Error| format!("data_dir {}: {error}", path.display());
         fs::create_dir_all(path).map_err(|error| at(path, error))?;
         let format = path.join(FORMAT_FILE);
-        let format_text = match fs::read_to_string(&format) {
+        let format_text = match read_format(&format) {
             Ok(text) => Some(text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(at(&format, error)),
@@ -68,6 +68,19 @@ impl DataDir {
 
     pub fn path(&self) -> &Path {
         &self.path
+    }
+}
+
+/// Reads the format file. Root also does that in the directory of the agent's user, so no error may show the target of a link.
+fn read_format(path: &Path) -> io::Result<String> {
+    match OpenOptions::new().read(true).custom_flags(nix::libc::O_NOFOLLOW).open(path) {
+        Err(error) if error.raw_os_error() == Some(nix::libc::ELOOP) => {
+            let text = Some(fs::read_to_string(path)?).filter(|text| text.starts_with(FORMAT_PREFIX));
+            text.ok_or_else(|| {
+                io::Error::other("found a link to another file; expected the format file of lictor")
+            })
+        }
+        file => io::read_to_string(file?),
     }
 }
 
