@@ -17,8 +17,8 @@ pub enum Finding {
     Alone {
         node: Text,
     },
-    /// A member with the name and the node ID of the agent counts as alive at this address. If it does not respond, the
-    /// host has only moved.
+    /// A member with the name of the host counts as alive at this address. If it does not respond, the host has only moved.
+    /// Only the key of the host can sign that name, so the node ID does not matter.
     Twin {
         node: Text,
         address: IpAddr,
@@ -26,8 +26,8 @@ pub enum Finding {
 }
 
 impl Situation<'_> {
-    /// Examines the agent at `address`, which has the token `secret` and the node ID `node_id`.
-    pub fn examine(&self, secret: &Secret, node_id: &str, address: IpAddr) -> Finding {
+    /// Examines the agent at `address`, which has the token `secret`.
+    pub fn examine(&self, secret: &Secret, address: IpAddr) -> Finding {
         let is_own = |host: &&HostIdentity| !host.is_for_replication && host.datacenter == *self.datacenter;
         let token = self.catalog.token_by_secret(&secret.0);
         let Some(host) = token.and_then(|token| token.host.as_deref()).filter(is_own) else {
@@ -38,11 +38,7 @@ impl Situation<'_> {
         }
         let node = host.node.clone();
         match self.members.get(&*fold(&node)) {
-            Some(member)
-                if member.status == Status::Alive
-                    && member.address.ip() != address
-                    && member.tag_or_empty("id") == node_id =>
-            {
+            Some(member) if member.status == Status::Alive && member.address.ip() != address => {
                 Finding::Twin { node, address: member.address.ip() }
             }
             _ => Finding::Alone { node },

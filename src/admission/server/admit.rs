@@ -251,8 +251,7 @@ impl Admissions {
 
     /// Decides whether an agent may act as its host, and reports a copy. Returns `None` for an unknown host.
     pub(super) async fn standing(&self, agent: &Inquiry, is_copy: bool, from: IpAddr) -> Option<Standing> {
-        let node_id = agent.node_id.to_string();
-        let examine = || self.decide(|situation| situation.examine(&agent.token, &node_id, agent.address));
+        let examine = || self.decide(|situation| situation.examine(&agent.token, agent.address));
         let (node, standing) = match examine() {
             Finding::Unknown => return None,
             Finding::Removed => return Some(Standing::Removed),

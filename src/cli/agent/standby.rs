@@ -17,6 +17,7 @@ use lictor_config::{Config, Flags, file_states, load};
 use lictor_io::{
     atomic_file,
     host::{Signal, Signals},
+    net::tls::AuthorityFiles,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -37,7 +38,7 @@ pub async fn wait(
     let mut next_report = Instant::now();
     let mut delays_boot_until = Some(Instant::now() + BOOT_DELAY_MAX);
     let ready = loop {
-        let reason = match (address.find(), RefusedCopy::read(data_dir).map_err(Failure::new)?) {
+        let reason = match (address.find(), read_refusal(&config, data_dir).map_err(Failure::new)?) {
             (Ok(chosen), None) => break Some(chosen),
             (Err(reason), _) => format!("the agent waits for an address: {reason}"),
             (Ok(chosen), Some(copy)) => {
@@ -86,6 +87,13 @@ pub async fn wait(
     }
     flags.own_address = chosen;
     StartConfig::load(flags).map(Some)
+}
+
+fn read_refusal(config: &Config, data_dir: &Path) -> Result<Option<RefusedCopy>, String> {
+    match &config.agent.reloadable.tls.internal_rpc.authorities {
+        Some(AuthorityFiles::File(path)) => RefusedCopy::recall(data_dir, &path.with_file_name("known")),
+        _ => RefusedCopy::read(data_dir),
+    }
 }
 
 fn describe_copy(node: &str, own: IpAddr, copy: &RefusedCopy, data_dir: &Path) -> String {

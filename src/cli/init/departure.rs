@@ -16,7 +16,6 @@ use crate::{
     client::{Client, Request},
     output::{print_error, report},
 };
-use lictor_admission::host::standing::COPY_FILE;
 use lictor_api::http::status::Member;
 use lictor_cluster::{EndsQuorum, Exit, Voter, may_go};
 use lictor_config::Config;
@@ -66,7 +65,7 @@ const AGENT_WAIT: Duration = Duration::from_secs(10);
 pub async fn plan_departure(layout: &Layout, config: &Config, is_forced: bool) -> Result<Departure, String> {
     let is_copy =
         || Departure::Skipped(format!("it is a copy of {}, which stays a member", config.node_name));
-    if layout.data.join(COPY_FILE).exists() {
+    if layout.is_refused_copy() {
         return Ok(is_copy());
     }
     let client = own_client(layout, config)?;

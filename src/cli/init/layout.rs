@@ -10,7 +10,7 @@ use std::{
 use nix::libc;
 use serde::{Deserialize, Serialize};
 
-use lictor_admission::host::{SECRETS_FILE, Stored};
+use lictor_admission::host::{SECRETS_FILE, Stored, standing::RefusedCopy};
 use lictor_config::{Config, Flags, load};
 use lictor_io::{host, plain_text::read_small_text};
 
@@ -80,6 +80,11 @@ impl Layout {
 
     pub fn is_set_up(&self) -> bool {
         self.host().is_some() && self.file(CONFIG).exists()
+    }
+
+    /// Returns whether the servers have refused this host as a copy of another one.
+    pub fn is_refused_copy(&self) -> bool {
+        RefusedCopy::exists(&self.data, &self.file(KNOWN))
     }
 
     pub fn of_system() -> Layout {

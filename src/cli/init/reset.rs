@@ -23,7 +23,7 @@ use crate::{
     failure::{Failure, Outcome},
     output::{print_error, report},
 };
-use lictor_admission::{SNAPSHOT_FILE, host::standing::COPY_FILE};
+use lictor_admission::SNAPSHOT_FILE;
 use lictor_cluster::data_dir::{BACKUPS_DIRECTORY, DataDir};
 use lictor_io::{
     atomic_file::{self, with_path},
@@ -49,13 +49,14 @@ pub struct Reset {
 
 /// The names of everything that an agent stores in its data directory, without their extensions. The format comes last,
 /// because a directory without it must have no other data.
-const AGENT_FILES: [&str; 30] = [
+const AGENT_FILES: &[&str] = &[
     "acl-tokens",
     "address",
     "agent",
     "auto-encrypt",
     "backup-number",
     "checks",
+    "copy-seen",
     "datacenter",
     "datacenters",
     "first-server",
@@ -72,12 +73,15 @@ const AGENT_FILES: [&str; 30] = [
     "raft",
     "recent-checks",
     "refused-copy",
+    "rejoin",
     "removed-servers",
     "replica",
+    "restored-from",
     "serf",
     "servers",
     "services",
     "standby",
+    "take-over",
     "lock",
     "format",
 ];
@@ -111,7 +115,7 @@ async fn run(mut flags: Reset) -> Result<(), String> {
     layout.data = config.as_ref().and_then(|config| config.data_dir.clone()).unwrap_or(layout.data);
     let departure = match &config {
         None => Departure::Skipped(format!("it has no {CONFIG}")),
-        Some(config) if !flags.local || layout.data.join(COPY_FILE).exists() => {
+        Some(config) if !flags.local || layout.is_refused_copy() => {
             plan_departure(&layout, config, flags.force).await?
         }
         Some(config) if config.server && !flags.force => {

@@ -15,21 +15,21 @@ fn server_examines_only_the_hosts_of_its_datacenter() {
     ] {
         let situation =
             Situation { datacenter: &datacenter.into(), catalog: &hosts(), members: &Members::new() };
-        assert_eq!(situation.examine(&secret(token), "own", [10, 0, 0, 1].into()), expected, "{token}");
+        assert_eq!(situation.examine(&secret(token), [10, 0, 0, 1].into()), expected, "{token}");
     }
 }
 
 #[test]
-fn twin_is_a_living_member_with_the_same_node_id_at_another_address() {
+fn twin_is_a_living_member_with_the_same_name_at_another_address() {
     for (status, address, node_id, is_twin) in [
         (Status::Alive, "10.0.0.2:8301", "own", true),
         (Status::Failed, "10.0.0.2:8301", "own", false),
         (Status::Alive, "10.0.0.1:8301", "own", false),
-        (Status::Alive, "10.0.0.2:8301", "other", false),
+        (Status::Alive, "10.0.0.2:8301", "other", true),
     ] {
         let members = Members::from_iter([member("ash", address, status, &[("id", node_id)])]);
         let situation = Situation { datacenter: &"dc1".into(), catalog: &hosts(), members: &members };
-        let finding = situation.examine(&secret("ash"), "own", [10, 0, 0, 1].into());
+        let finding = situation.examine(&secret("ash"), [10, 0, 0, 1].into());
         assert_eq!(matches!(finding, Finding::Twin { .. }), is_twin, "{status} {address} {node_id}");
     }
 }
