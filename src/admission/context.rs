@@ -1,9 +1,9 @@
 //! The parts of a running agent that this crate uses.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
 use crate::host::Keeper;
-use lictor_catalog::{Rotation, Secret, Text};
+use lictor_catalog::{Rotation, Secret, Text, fold_key};
 use lictor_cluster::{Cluster, DatacenterError};
 use lictor_gossip::{Members, Operation, Pool, PoolEnded};
 use lictor_io::{driver::Driver, net::tls::Tls};
@@ -43,14 +43,32 @@ pub struct PrimaryUnreachable {
     reason: DatacenterError,
 }
 
+/// The gossip tag of a restored server that has seen the original ones, and has not been ordered to take over.
+pub(crate) const HOLD_TAG: &str = "lictor_hold";
+
 impl Context {
     /// Returns the name of the datacenter of this agent.
     pub(crate) fn datacenter(&self) -> &Text {
         &self.cluster.identity().datacenter
     }
 
+    /// Returns the local address of outgoing connections. It may be unspecified.
+    pub(crate) fn local_address(&self) -> IpAddr {
+        self.cluster.rpc().connector().local_address
+    }
+
     pub(crate) fn driver(&self, name: &'static str) -> Driver {
         Driver::new(self.cluster.supervisor(), name)
+    }
+
+    /// Returns whether a server in the Raft configuration has [`HOLD_TAG`].
+    pub(crate) fn is_on_hold(&self) -> bool {
+        let members = self.pool.members().borrow().clone();
+        let servers = self.cluster.raft().map(|raft| raft.servers()).unwrap_or_default();
+        servers
+            .iter()
+            .filter_map(|server| members.get(&fold_key(&server.peer.name)))
+            .any(|member| member.tag(HOLD_TAG).is_some())
     }
 
     pub(crate) fn is_in_primary(&self) -> bool {

@@ -12,8 +12,10 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
+    time::Duration,
 };
 
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -25,7 +27,7 @@ use uuid::Uuid;
 use crate::{
     context::Context,
     host::{
-        Keeper,
+        HostKey, Keeper,
         key::{authority_key, is_credential_of, key_in},
         stored::authorities,
     },
@@ -49,9 +51,21 @@ struct Proof {
     signature: Vec<u8>,
 }
 
+/// A host that asks members for the servers.
+pub struct Visitor {
+    /// The local address of its connections, unless that is unspecified.
+    pub address: IpAddr,
+    pub node: Text,
+    pub is_server: bool,
+    pub key: Arc<HostKey>,
+    pub credential: Vec<u8>,
+}
+
 pub const SECRETS: u8 = 1;
 const CALL: u8 = 2;
 const WHERE: u8 = 3;
+/// Time limit for a member to name the servers.
+const WHERE_WAIT: Duration = Duration::from_secs(2);
 /// Maximum number of connections without a gossip key that an invited agent serves. Further ones are closed.
 const VISITS_MAX: ClientLimits = ClientLimits { all: 256, per_client: 4 };
 
@@ -102,38 +116,54 @@ async fn answer(
 }
 
 /// Connects to the gossip port of an agent for one of the requests.
-pub async fn open(context: &Context, member: SocketAddr, request: u8) -> io::Result<Stream> {
-    let mut stream = Stream::connect_from(context.cluster.rpc().connector().local_address, member).await?;
+pub async fn open(from: IpAddr, member: SocketAddr, request: u8) -> io::Result<Stream> {
+    let mut stream = Stream::connect_from(from, member).await?;
     stream.write_all(&[&VISIT[..], &[request]].concat()).await?;
     Ok(stream)
 }
 
 /// Lets a host know that this agent is a server.
 pub async fn call(context: &Context, member: SocketAddr) -> io::Result<()> {
-    let mut stream = open(context, member, CALL).await?;
+    let mut stream = open(context.local_address(), member, CALL).await?;
     stream.write_u16(context.cluster.identity().server_port).await?;
     // The host closes the connection once it has read the port.
     stream.read(&mut [0]).await.map(drop)
 }
 
-/// Returns the servers that a member knows.
-pub async fn ask_for_servers(
-    context: &Context,
-    keeper: &Keeper,
-    member: SocketAddr,
-) -> io::Result<Vec<SocketAddr>> {
-    let mut stream = open(context, member, WHERE).await?;
-    let nonce = read(&mut stream).await?;
-    let identity = context.cluster.identity();
-    let credential = keeper.stored().fetched().map(|secrets| secrets.credential.clone());
-    let proof = Proof {
-        node: identity.node_name.clone(),
-        is_server: identity.server,
-        credential: credential.unwrap_or_default(),
-        signature: keeper.key.sign(question(nonce, member.ip()).as_bytes()).map_err(io::Error::other)?,
-    };
-    write(&mut stream, &proof).await?;
-    read(&mut stream).await
+impl Visitor {
+    pub fn of_agent(context: &Context, keeper: &Keeper) -> Visitor {
+        let identity = context.cluster.identity();
+        Visitor {
+            address: context.local_address(),
+            node: identity.node_name.clone(),
+            is_server: identity.server,
+            key: keeper.key.clone(),
+            credential: keeper
+                .stored()
+                .fetched()
+                .map(|secrets| secrets.credential.clone())
+                .unwrap_or_default(),
+        }
+    }
+
+    /// Asks these members at once. Returns one of the servers of each member that responds.
+    pub async fn ask_for_servers(&self, members: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        let lists = join_all(members.into_iter().map(|member| timeout(WHERE_WAIT, self.ask(member)))).await;
+        lists.into_iter().flatten().flatten().filter_map(fastrand::choice).collect()
+    }
+
+    async fn ask(&self, member: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+        let mut stream = open(self.address, member, WHERE).await?;
+        let nonce = read(&mut stream).await?;
+        let proof = Proof {
+            node: self.node.clone(),
+            is_server: self.is_server,
+            credential: self.credential.clone(),
+            signature: self.key.sign(question(nonce, member.ip()).as_bytes()).map_err(io::Error::other)?,
+        };
+        write(&mut stream, &proof).await?;
+        read(&mut stream).await
+    }
 }
 
 impl Proof {

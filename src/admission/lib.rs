@@ -8,8 +8,8 @@
 //! lictor remove, lictor reset ──> server::removal ─> catalog
 //! ```
 //!
-//! [`decide`] has the rules of the servers and does no I/O. `seed` creates a new datacenter. The stored records are in
-//! `lictor-catalog`, and the messages are with the other requests between agents.
+//! [`decide`] has the rules of the servers and does no I/O. `seed` creates a new datacenter, and [`restore`] prepares one from a
+//! backup. The stored records are in `lictor-catalog`, and the messages are with the other requests between agents.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
@@ -19,6 +19,7 @@ pub mod decide;
 mod gossip_port;
 pub mod host;
 mod line;
+pub mod restore;
 mod seed;
 pub mod server;
 mod tasks;

@@ -19,7 +19,7 @@ use crate::{
         lead::lead,
         missing_datacenters,
         missing_hosts::call_missing,
-        removed_servers,
+        removed_servers, rivals,
     },
 };
 use lictor_gossip::Kind;
@@ -70,6 +70,7 @@ pub fn start(
     }
     if let Some(keeper) = &context.keeper {
         spawn_until(tasks, stop, lead(context.clone(), keeper.clone(), server.clone()));
+        spawn_until(tasks, stop, rivals::watch(context.clone(), keeper.clone(), server.raft().clone()));
         spawn_until(tasks, stop, call_missing(context.clone(), server.raft().clone()));
         spawn_until(tasks, stop, follow_keys(context.clone(), keeper.clone(), server.raft().clone()));
     }

@@ -109,6 +109,13 @@ impl Agent {
         let state_dir = data_dir.filter(|_| !settings.in_memory);
         let (identity, seed) = read_seed(identity, &mut settings, state_dir)?;
         let keeper = Keeper::open(&identity, &resources.tls, state_dir)?;
+        if let Some(keeper) = &keeper {
+            settings
+                .pool
+                .joining
+                .addresses
+                .retain(|join| !join.ip().is_some_and(|ip| keeper.has_abandoned(ip)));
+        }
         let (membership, pool_task) =
             membership::start(identity.clone(), &settings, state_dir, keeper.as_deref(), stop.clone())?;
         let (cluster, cluster_tasks) = open_cluster(&identity, &mut settings, &membership, state_dir).await?;

@@ -124,6 +124,9 @@ pub enum Command {
     /// Prints a configuration with a new token, with which Prometheus scrapes all agents of the datacenter
     #[command(after_help = "Example: lictor prometheus -output /etc/prometheus/prometheus.yml")]
     Prometheus(WithAgent<prometheus::Prometheus>),
+    /// Moves this invited host to the servers at an address, even if it has refused them before
+    #[command(after_help = "Example: lictor rejoin 10.0.0.1")]
+    Rejoin(init::rejoin::Rejoin),
     /// Makes the agent read its configuration again
     Reload(WithAgent<OutputFormat>),
     /// Removes another host or a datacenter for good, and revokes its tokens and certificates
@@ -343,6 +346,7 @@ impl Command {
             Command::Intention(command) => command.run(),
             Command::Init(flags) => init::init(flags),
             Command::Invite(command) => command.administer(invite::invite),
+            Command::Rejoin(flags) => init::rejoin::rejoin(flags),
             Command::Reset(flags) => init::reset::reset(flags),
             Command::Remove(command) => command.administer(remove::remove),
             Command::Rotate(command) => command.administer(rotate::rotate),

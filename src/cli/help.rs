@@ -32,7 +32,7 @@ const TASKS: [(&str, &[&str]); 10] = [
     ("Start here", &["init", "invite", "status", "explain", "reload"]),
     ("Services and DNS", &["services", "catalog", "maint", "dns", "config", "grpc"]),
     ("See what happens", &["ui", "events", "monitor", "info", "rtt", "prometheus"]),
-    ("Agents and servers", &["agent", "validate", "members", "hosts", "join", "operator"]),
+    ("Agents and servers", &["agent", "validate", "members", "hosts", "join", "rejoin", "operator"]),
     ("Take a host out", &["leave", "force-leave", "remove", "reset"]),
     ("Backups and migration", &["snapshot", "import"]),
     ("Security", &["acl", "login", "logout", "rotate", "tls", "keygen", "keyring"]),

@@ -54,6 +54,17 @@ pub fn stored_datacenter_id(folder: &Path) -> Option<Uuid> {
     load(folder).id.filter(|_| folder.join("raft").exists())
 }
 
+/// Returns the datacenter ID that the agent with this data directory has stored last.
+pub fn followed_datacenter_id(folder: &Path) -> Option<Uuid> {
+    load(folder).id
+}
+
+/// Replaces the stored datacenter ID, before the agent opens its cluster. The former one counts as foreign from then on.
+pub fn set_followed_datacenter_id(folder: &Path, id: Option<Uuid>) -> Result<(), String> {
+    let foreign_id = load(folder).id.filter(|former| id.is_some_and(|id| id != *former));
+    atomic_file::write_json(&folder.join(FILE), &Affiliation { id, foreign_id })
+}
+
 /// A file that cannot be used counts as missing, because the servers have the ID.
 fn load(folder: &Path) -> Affiliation {
     atomic_file::read_json(&folder.join(FILE)).ok().flatten().unwrap_or_default()

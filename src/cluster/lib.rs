@@ -55,7 +55,7 @@ pub use client::{ClientAgent, node_cache::NodeCache};
 pub use clock::{now, unix_nanos};
 pub use datacenters::known::{Datacenter, DatacenterError, Datacenters, RemoteServer};
 pub use identity::{COMPATIBLE_VERSION, Identity};
-pub use known_servers::stored_datacenter_id;
+pub use known_servers::{followed_datacenter_id, set_followed_datacenter_id, stored_datacenter_id};
 pub use leader::external::report::{NEVER_CHECKED, is_external_note};
 pub use leader::{
     AclReplicationStatus, EXTERNAL_META, ExternalChecks, ExternalHost, MassFailure, Suspicion, Term,

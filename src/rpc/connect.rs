@@ -163,11 +163,12 @@ impl Connector {
 
 /// Connects with TLS to a server that must have this name.
 pub(super) async fn connect_to_named(
+    from: IpAddr,
     server: SocketAddr,
     config: Arc<ClientConfig>,
     name: &str,
 ) -> Result<Stream, String> {
-    let stream = net::Stream::connect(server).await.map_err(|error| net::reason(&error))?;
+    let stream = net::Stream::connect_from(from, server).await.map_err(|error| net::reason(&error))?;
     let stream = start_tls(stream, config, name.into()).await.map_err(|error| describe(&error))?;
     Ok(Either::Right(Box::new(stream)))
 }

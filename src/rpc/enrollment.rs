@@ -91,14 +91,17 @@ impl HostRequest {
         })
     }
 
-    /// Sends the request for a host without an agent. The server must have the name `name`.
+    /// Sends the request with its own TLS settings. The server must have the name `name`. `from` may be unspecified.
     pub fn send_with<'a>(
         &'a self,
+        from: IpAddr,
         config: Arc<ClientConfig>,
         name: &'a str,
         server: SocketAddr,
     ) -> BoxFuture<'a, Result<HostResponse, String>> {
-        Box::pin(async move { self.send_on(connect_to_named(server, config, name).await?, server).await })
+        Box::pin(
+            async move { self.send_on(connect_to_named(from, server, config, name).await?, server).await },
+        )
     }
 
     async fn send_on(&self, stream: Stream, server: SocketAddr) -> Result<HostResponse, String> {

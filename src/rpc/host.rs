@@ -57,6 +57,8 @@ pub enum HostAction {
     SignHttps(Box<HttpsRequest>),
     /// Asks for which hosts the invitation with this ID is. Only a host that has joined may ask. Since 0.3.0.
     DescribeInvitation { token: Secret, id: Uuid },
+    /// Asks the leader for the ID of its datacenter. A server adds its own port, so that the leader can ask back. Since 0.4.0.
+    Identify { server_port: Option<u16> },
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -108,6 +110,7 @@ pub enum HostResponse {
     /// The servers have not stored the key of this host. Its token may be able to register it.
     UnknownKey,
     KeyringChanged,
+    DatacenterId(Uuid),
     /// The server has recorded [`SecretsRequest::completed`].
     Recorded,
     Invitation {

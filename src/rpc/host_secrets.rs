@@ -123,6 +123,8 @@ pub struct SecretsResponse {
     pub step: KeyStep,
     /// The ID of that server's datacenter, if the host is in the same one. Since 0.4.0.
     pub datacenter_id: Option<Uuid>,
+    /// Whether these servers were restored, have seen the original ones, and have not been ordered to take over. Since 0.4.0.
+    pub is_on_hold: bool,
 }
 
 /// How far an agent has changed to new gossip keys.

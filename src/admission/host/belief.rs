@@ -24,6 +24,8 @@ pub struct Evidence {
     pub is_foreign: bool,
     /// Whether an operator has recently directed this agent to the primary datacenter instead.
     pub is_overruled: bool,
+    /// Whether this agent has its address only from a call or from a neighbour, which prove nothing.
+    pub is_hearsay: bool,
 }
 
 pub struct Answer {
@@ -47,6 +49,12 @@ pub enum Doubt {
     OtherDatacenter,
     NotMember,
     Overruled,
+    /// A server that this host has only heard of has not proved itself.
+    Stranger,
+    /// Root has moved this host away from that set of servers.
+    Abandoned,
+    /// Restored servers have seen the original ones, and this host does not follow them yet.
+    OnHold,
     NoSecrets(NoSecrets),
     /// A leader has the secrets from before a rotation that this host has seen.
     BeforeRotation,
@@ -58,21 +66,23 @@ pub enum Doubt {
     NoNews,
     // Another server is better in one of the comparisons of `RANKING`.
     UnknownKey,
-    Outvoted,
     Foreign,
+    Outvoted,
     Older,
 }
 
 /// The comparisons between servers. The first one in which they differ decides.
-const RANKING: [Doubt; 4] = [Doubt::UnknownKey, Doubt::Outvoted, Doubt::Foreign, Doubt::Older];
+const RANKING: [Doubt; 4] = [Doubt::UnknownKey, Doubt::Foreign, Doubt::Outvoted, Doubt::Older];
 
 /// Decides whether this host believes a part of an answer.
 pub fn believe(stored: &Stored, answer: &Answer, claim: Claim) -> Result<(), Doubt> {
     let all = match claim {
         _ if answer.is_removed(stored) => return Err(Doubt::Removed),
+        _ if answer.server.is_hearsay && answer.server.key.is_none() => return Err(Doubt::Stranger),
         Claim::Standing if answer.is_from(Kind::Wan) => return Err(Doubt::OtherDatacenter),
         // A stolen server could list all others as removed, for good. After its own removal, it is no longer a member.
         Claim::RemovedServers if !answer.server.is_member => return Err(Doubt::NotMember),
+        Claim::RemovedServers if answer.server.is_foreign => return Err(Doubt::Foreign),
         Claim::Standing | Claim::RemovedServers => return Ok(()),
         Claim::Secrets(all) => all,
     };
@@ -96,8 +106,8 @@ pub fn believe(stored: &Stored, answer: &Answer, claim: Claim) -> Result<(), Dou
         let votes = lists.values().filter(|list| rival.server.key.is_none_or(|key| list.contains(&key)));
         [
             rival.is_known(stored).into(),
-            votes.count() as u64,
             (!rival.server.is_foreign).into(),
+            votes.count() as u64,
             secrets.number,
         ]
     };
@@ -134,6 +144,10 @@ impl Answer {
             |own| authorities(secrets).any(|new| authorities(own).all(|known| known != new));
         match stored.fetched() {
             _ if self.server.is_overruled => Err(Doubt::Overruled),
+            _ if offer.datacenter_id.is_some_and(|id| stored.abandoned.ids.contains(&id)) => {
+                Err(Doubt::Abandoned)
+            }
+            _ if offer.is_on_hold && self.server.is_foreign => Err(Doubt::OnHold),
             Some(own) if secrets.rotation.number < own.rotation.number => {
                 Err(if *is_from_leader { Doubt::BeforeRotation } else { Doubt::Lags })
             }

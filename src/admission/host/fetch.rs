@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     context::Context,
-    gossip_port,
+    gossip_port::{self, Visitor},
     server::{Admissions, AnswerError},
 };
 use lictor_cluster::{Server, ServerView, join::JoinAddress};
@@ -76,7 +76,7 @@ const RESOLVE_WAIT: Duration = Duration::from_secs(2);
 /// Maximum number of servers that are asked at once. If there are more, each attempt chooses others.
 const CANDIDATES_MAX: usize = 12;
 
-const NO_TRUST: &str = "if the servers were replaced or rotated, copy keys/ca.pem from the host on which `lictor rotate` or `lictor init -restore` ran, delete host-secrets.json in the data directory, and restart this agent";
+const NO_TRUST: &str = "if the servers were replaced or rotated, copy keys/ca.pem from the host on which `lictor rotate` or `lictor init -restore` ran, and run `sudo lictor rejoin ADDRESS`";
 
 impl Fetcher {
     /// Asks one server. If that fails, or with `asks_all`, it asks all that this host has heard of, and those in `further`.
@@ -199,7 +199,8 @@ impl Fetcher {
         let request = SecretsRequest { inquiry, ..request.clone() };
         let fetcher = self.clone();
         Box::pin(async move {
-            let answer = fetcher.ask_once(from, &request).await;
+            let mut answer = fetcher.ask_once(from, &request).await;
+            answer.server.is_hearsay = !gets_token;
             match answer.status.secrets {
                 Err(NoSecrets::UnknownKey) if gets_token => {
                     fetcher.ask_once(from, &fetcher.with_token(&request)).await
@@ -224,7 +225,10 @@ impl Fetcher {
         status.standing = status.standing.filter(|_| request.inquiry.is_some());
         let id = status.secrets.as_ref().ok().and_then(|response| response.datacenter_id);
         server.is_foreign = id.zip(*cluster.datacenter_id().borrow()).is_some_and(|(id, own)| id != own);
-        server.is_member = self.living_servers().any(|member| member.rpc_address() == Some(from.0));
+        let member = self.living_servers().find(|member| member.rpc_address() == Some(from.0));
+        server.is_member = member.is_some();
+        server.is_foreign |=
+            id.is_none() && member.is_some_and(|member| cluster.foreign_servers().contains(&member.name));
         Answer { server, status }
     }
 
@@ -268,10 +272,14 @@ impl Fetcher {
             let member =
                 members.values().find(|member| member.is_server() && member.rpc_address() == Some(server));
             let member = member.filter(|member| older::has_secrets_at_gossip_port(member));
-            gossip_port::open(context, member.ok_or(io::ErrorKind::NotFound)?.address, gossip_port::SECRETS)
-                .await
+            gossip_port::open(
+                context.local_address(),
+                member.ok_or(io::ErrorKind::NotFound)?.address,
+                gossip_port::SECRETS,
+            )
+            .await
         };
-        let direct = Stream::connect_from(context.cluster.rpc().connector().local_address, server);
+        let direct = Stream::connect_from(context.local_address(), server);
         match select(pin!(direct), pin!(by_gossip)).await {
             Either::Left((Ok(stream), _)) | Either::Right((Ok(stream), _)) => Ok(stream),
             Either::Left((Err(error), by_gossip)) => by_gossip.await.map_err(|_| error),
@@ -283,11 +291,8 @@ impl Fetcher {
     pub async fn heard_servers(&self) -> Vec<Candidate> {
         if lock(&self.keeper.heard).is_empty() {
             let stored = self.keeper.stored();
-            let chosen = fastrand::choose_multiple(stored.neighbours.values(), NEIGHBOURS_ASKED);
-            let ask = |member| gossip_port::ask_for_servers(&self.context, &self.keeper, member);
-            let lists =
-                join_all(chosen.into_iter().copied().map(|member| timeout(RESOLVE_WAIT, ask(member)))).await;
-            for server in lists.into_iter().flatten().flatten().filter_map(fastrand::choice) {
+            let chosen = fastrand::choose_multiple(stored.neighbours.values().copied(), NEIGHBOURS_ASKED);
+            for server in Visitor::of_agent(&self.context, &self.keeper).ask_for_servers(chosen).await {
                 self.keeper.hear_of((server, Kind::Lan));
             }
         }

@@ -24,7 +24,7 @@ use lictor_io::{
 
 pub const SECRETS_FILE: &str = "host-secrets.json";
 pub const SERVERS_FILE: &str = "servers.json";
-const REMOVED_FILE: &str = "removed-servers.json";
+pub(super) const REMOVED_FILE: &str = "removed-servers.json";
 
 pub(super) struct Files {
     data_dir: Option<PathBuf>,

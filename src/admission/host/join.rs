@@ -1,7 +1,12 @@
 //! Talks to the servers of an invitation. No secret is sent before a server has proved that it belongs to the authority
 //! in the invitation.
 
-use std::{cell::Cell, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    cell::Cell,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use rustls::{DEFAULT_VERSIONS, RootCertStore, pki_types::CertificateDer};
 use tokio::time::Instant;
@@ -75,5 +80,7 @@ async fn exchange(
 ) -> Result<HostResponse, String> {
     let config =
         client_config(trusted, None, provider(), DEFAULT_VERSIONS).map_err(|error| error.to_string())?;
-    HostRequest::from(action).send_with(Arc::new(config), &line.server_name, server).await
+    HostRequest::from(action)
+        .send_with(Ipv4Addr::UNSPECIFIED.into(), Arc::new(config), &line.server_name, server)
+        .await
 }

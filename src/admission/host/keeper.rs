@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     files::Files,
     key::{DisplacedKeys, HostKey, HostProver, KEY_FILE, authority_key, is_credential_of},
+    rejoin,
     sidecar::SidecarKey,
     standing::Objection,
     stored::{Stored, authorities},
@@ -49,6 +50,8 @@ pub struct Keeper {
     pub(crate) displaced: DisplacedKeys,
     /// The addresses at which servers have last called, or that members have named. The newest comes last.
     pub(super) heard: Mutex<Vec<(SocketAddr, Kind)>>,
+    /// The addresses from which servers have asked this leader for its datacenter ID. The newest comes first.
+    pub(crate) rivals: Mutex<Vec<SocketAddr>>,
     /// The last version of the secrets that each client agent has reported to this server as completed.
     pub(crate) completed: Mutex<BTreeMap<Key, u64>>,
     pub(crate) patience: Mutex<Patience>,
@@ -96,6 +99,7 @@ impl Keeper {
             Some(key) => (key, None),
             None => (key_in_data(data_dir)?, Some(key_file)),
         };
+        data_dir.into_iter().for_each(rejoin::follow_order);
         let files = Files::new(data_dir, &path);
         let stored = files.read();
         stored.apply_trust(tls);
@@ -116,6 +120,7 @@ impl Keeper {
             files,
             displaced: Arc::default(),
             heard: Mutex::default(),
+            rivals: Mutex::default(),
             completed: Mutex::default(),
             patience: Mutex::default(),
             hints: watch::Sender::default(),
@@ -137,6 +142,19 @@ impl Keeper {
             heard.remove(0);
         }
         heard.push(server);
+    }
+
+    /// Notes where a server of another set may be, with the limits of [`Keeper::hear_of`].
+    pub(crate) fn hear_of_rival(&self, server: SocketAddr) {
+        let mut rivals = lock(&self.rivals);
+        rivals.retain(|other| other.ip() != server.ip());
+        rivals.insert(0, server);
+        rivals.truncate(HEARD_MAX);
+    }
+
+    /// Returns whether `lictor rejoin` has moved this host away from the agent at this address.
+    pub fn has_abandoned(&self, address: IpAddr) -> bool {
+        self.stored().abandoned.addresses.contains(&address)
     }
 
     /// Returns how a pool proves and checks identities. `None` while the keys spread by gossip.

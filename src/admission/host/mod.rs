@@ -15,6 +15,7 @@ pub mod join;
 mod keeper;
 pub(crate) mod key;
 mod older;
+pub mod rejoin;
 mod sidecar;
 pub mod standing;
 pub(crate) mod steps;

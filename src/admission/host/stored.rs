@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
 };
 
@@ -30,15 +30,34 @@ pub struct Stored {
     /// The gossip addresses of some client agents, by their names. They can say where the servers are.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) neighbours: BTreeMap<Text, SocketAddr>,
+    #[serde(skip_serializing_if = "Abandoned::is_empty")]
+    pub(super) abandoned: Abandoned,
     /// The last known servers of this datacenter. Those in `retry_join` may have moved long ago.
     #[serde(skip)]
     pub(super) servers: BTreeSet<SocketAddr>,
-    /// The accessor IDs in the certificates of removed servers. It only grows. A server has them in its catalog instead.
+    /// The accessor IDs in the certificates of removed servers. Only `lictor rejoin` deletes any. A server has them in its catalog
+    /// instead.
     #[serde(skip)]
     pub(super) removed_servers: BTreeSet<Uuid>,
     /// The keys of the servers at the start. A host that loses its data after a rotation recognizes them only by these.
     #[serde(skip)]
     pub(super) former_server_keys: BTreeSet<Uuid>,
+}
+
+/// The sets of servers from which `lictor rejoin` has moved this host away.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Abandoned {
+    /// Their datacenter IDs.
+    pub ids: BTreeSet<Uuid>,
+    /// The entries of `retry_join` that the agent skips, because both sets may have the same gossip key.
+    pub addresses: BTreeSet<IpAddr>,
+}
+
+impl Abandoned {
+    fn is_empty(&self) -> bool {
+        *self == Abandoned::default()
+    }
 }
 
 impl Stored {

@@ -242,6 +242,12 @@ impl Admissions {
             HostAction::DescribeInvitation { token, id } => {
                 Ok(join::describe_invitation(&catalog, &token, id))
             }
+            HostAction::Identify { server_port } => {
+                if let Some((keeper, port)) = self.context.keeper.as_ref().zip(server_port) {
+                    keeper.hear_of_rival((origin.address, port).into());
+                }
+                catalog.datacenter_id().map(HostResponse::DatacenterId).ok_or(AnswerError::NoLeader)
+            }
             HostAction::RemovedServers => {
                 Ok(HostResponse::RemovedServers(removed_servers(&catalog, self.context.datacenter())))
             }

@@ -15,11 +15,11 @@ use lictor_rpc::Wait;
 /// Maximum number of missing hosts that a server calls at once. If there are more, each round chooses others.
 const CALLS_MAX: usize = 64;
 
-/// Calls them while this server leads, or while none does. Never returns.
+/// Calls them while this server leads, or while none does, unless a restore is on hold. Never returns.
 pub async fn call_missing(context: Arc<Context>, raft: Raft) {
     let driver = context.driver("calling missing hosts").every(SLOW);
     let call_some = async move || {
-        if raft.is_leader() || raft.leader().is_none() {
+        if (raft.is_leader() || raft.leader().is_none()) && !context.is_on_hold() {
             let chosen = fastrand::choose_multiple(missing(&context, &raft.catalog()), CALLS_MAX);
             join_all(chosen.into_iter().map(|member| timeout(Wait::DIRECT.0, call(&context, member)))).await;
         }
@@ -28,7 +28,7 @@ pub async fn call_missing(context: Arc<Context>, raft: Raft) {
 }
 
 /// Returns their last addresses for gossip. The primary datacenter adds the servers of the others.
-fn missing(context: &Context, catalog: &Catalog) -> Vec<SocketAddr> {
+pub(super) fn missing(context: &Context, catalog: &Catalog) -> Vec<SocketAddr> {
     let members = context.pool.members().borrow().clone();
     let port = context.cluster.identity().serf_lan_port;
     let own = catalog.hosts(context.datacenter()).filter_map(|(_, host)| {

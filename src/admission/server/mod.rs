@@ -12,6 +12,7 @@ pub(crate) mod missing_hosts;
 pub(crate) mod overview;
 pub mod removal;
 pub(crate) mod removed_servers;
+pub(crate) mod rivals;
 mod secrets;
 
 pub use admit::{Admissions, AnswerError};

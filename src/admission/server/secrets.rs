@@ -197,6 +197,7 @@ impl Admissions {
             }
         };
         response.datacenter_id = self.server.raft().datacenter_id().filter(|_| is_neighbour);
+        response.is_on_hold = self.context.is_on_hold();
         let (target, step) = keeper.key_progress(kind);
         (response.member, response.step) =
             (member.map(Into::into), if target == *keys { step } else { KeyStep::Accept });

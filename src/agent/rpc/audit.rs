@@ -112,6 +112,7 @@ impl AuditedHandler {
             HostAction::Authorities
             | HostAction::Standing { .. }
             | HostAction::RemovedServers
+            | HostAction::Identify { .. }
             | HostAction::DescribeInvitation { .. }
             | HostAction::Keyring(_) => {
                 return None;

@@ -41,6 +41,12 @@ pub struct Init {
     /// for the first server: snapshot of a datacenter that has lost all its servers
     #[arg(long, value_name = "FILE", conflicts_with_all = ["invitation", "invitation_file"])]
     pub restore: Option<PathBuf>,
+    /// with -restore: make an isolated copy for a drill, which contacts nothing of the original datacenter
+    #[arg(long, requires = "restore", conflicts_with = "take_over")]
+    pub trial: bool,
+    /// with -restore, or later on the restored server: attract the hosts even though the original servers have run since
+    #[arg(long, conflicts_with_all = ["invitation", "invitation_file", "join"])]
+    pub take_over: bool,
     /// configuration file or directory of a stopped client agent of Consul, whose settings and services this host takes over; repeatable
     #[arg(long, value_name = "PATH")]
     pub from_consul: Vec<String>,

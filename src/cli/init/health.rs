@@ -70,10 +70,12 @@ async fn check_health(client: &Client, node: &str) -> Result<(), Obstacle> {
     if let Some(removal) = problems.iter().find(|problem| problem.code == Code::HostRemoved.row().name) {
         return Err(Obstacle::Removed(removal.text.clone()));
     }
-    // The next step connects the resolver.
-    let of_resolver = [Code::ResolverDisconnected, Code::RecursorDead].map(|code| code.row().name);
+    // The next step connects the resolver, and the operator decides between two sets of servers.
+    let for_later =
+        [Code::ResolverDisconnected, Code::RecursorDead, Code::TwoSetsOfServers, Code::RestoreOnHold]
+            .map(|code| code.row().name);
     let is_own_fault = |problem: &Problem| {
-        problem.is_fault() && !of_resolver.contains(&&*problem.code) && !problem.concerns_other_servers(node)
+        problem.is_fault() && !for_later.contains(&&*problem.code) && !problem.concerns_other_servers(node)
     };
     problems.into_iter().find(is_own_fault).map_or(Ok(()), |problem| Err(Obstacle::Fault(problem.text)))?;
     let checks = client.read(Request::get(format!("/v1/health/node/{node}"))).await;

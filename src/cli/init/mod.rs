@@ -2,6 +2,7 @@
 
 mod again;
 pub mod at_start;
+mod backup;
 mod consul;
 mod departure;
 mod flags;
@@ -12,6 +13,7 @@ pub mod journal;
 pub mod layout;
 pub mod permissions;
 mod reach;
+pub mod rejoin;
 mod render;
 pub mod reset;
 pub mod secrets_file;
@@ -30,6 +32,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use self::{
+    backup::Backup,
     consul::ConsulAgent,
     host_state::HostState,
     layout::{
@@ -78,6 +81,7 @@ const INPUT_LINES_MAX: usize = 500;
 pub fn init(mut flags: Init) -> Outcome {
     // A user who has mounted that directory into a container expects the files there.
     flags.dir = flags.dir.or_else(|| layout::volume().filter(|_| !Path::new(SYSTEM_CONFIG).exists()));
+    flags.no_dns |= flags.trial;
     block_on(Box::pin(async {
         let summary = flags.output.with_reports(run(&flags)).await?;
         if flags.output.is_json() { print_serialized(&summary) } else { Ok(()) }
@@ -96,6 +100,7 @@ async fn run(flags: &Init) -> Result<Summary, Failure> {
     }
     let before = setup.check().map_err(failed)?;
     check_origin(&setup, flags, before.is_some()).await.map_err(failed)?;
+    let takes_over = prepare_restore(&mut setup, flags, before.is_some()).await.map_err(failed)?;
     let former_state = HostState::read(&setup.layout, has_unit).await;
     // A host of 0.1.0 has not stored its flag.
     let keeps_dns = before.is_none() && (flags.https || setup.layout.host().is_some_and(|host| host.no_dns));
@@ -150,7 +155,7 @@ async fn run(flags: &Init) -> Result<Summary, Failure> {
             .map_err(failed)?;
     }
     let is_running = client.is_some();
-    let mut changed = HostState::read(&setup.layout, has_unit).await != former_state;
+    let mut changed = HostState::read(&setup.layout, has_unit).await != former_state || takes_over;
     if let Some(client) = client.filter(|_| connects_dns) {
         let kept = "The agent runs, but programs of this host do not find it yet. Run the same command again, or `lictor dns install -apply`.";
         changed |=
@@ -179,6 +184,28 @@ async fn check_origin(setup: &Setup, flags: &Init, is_new: bool) -> Result<(), S
             Ok(())
         }
         _ => Ok(()),
+    }
+}
+
+/// Reads the snapshot for a new host. Returns whether `-take-over` has changed a host that is set up.
+async fn prepare_restore(setup: &mut Setup, flags: &Init, is_new: bool) -> Result<bool, String> {
+    match (&mut setup.origin, &flags.restore) {
+        (Origin::First { datacenter, backup, .. }, Some(path)) if is_new => {
+            if flags.trial {
+                backup::check_isolation(&setup.layout, setup::entries(&setup.layout.config))?;
+            }
+            *backup = Some(Backup::read(path, flags, datacenter, &setup.own.node).await?.into());
+            Ok(false)
+        }
+        (Origin::Invited(_), _) if flags.trial => {
+            Err("-trial: found an invitation in LICTOR_INVITATION; expected none".into())
+        }
+        _ if flags.take_over => {
+            let is_changed = backup::take_over(&setup.layout.data)?;
+            report("This server takes over: it attracts each host that loses its servers.");
+            Ok(is_changed)
+        }
+        _ => Ok(false),
     }
 }
 
@@ -216,7 +243,8 @@ fn plan(flags: &Init) -> Result<Setup, String> {
         None => Origin::First {
             datacenter: config.datacenter,
             domain: flags.domain.clone().unwrap_or_else(|| "consul".into()),
-            snapshot: flags.restore.clone(),
+            is_recovery: flags.restore.is_some() && !flags.trial,
+            backup: None,
         },
     };
     let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
@@ -405,7 +433,14 @@ fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bo
         lines.push(format!("  {sudo}lictor invite -server -uses 2    # two further servers"));
         lines.push(format!("  {sudo}lictor invite -uses 50 -ttl 24h  # client agents"));
     }
-    if let Origin::First { snapshot: Some(_), domain, .. } = &setup.origin {
+    if let Origin::First { is_recovery: false, backup: Some(_), .. } = &setup.origin {
+        lines.push("\nThis is an isolated copy, with its own authorities, gossip key and admin.token. All other tokens and all addresses in it are those of production, so protect it like the backup.".into());
+        let flag = if is_system { String::new() } else { format!(" -dir={directory}") };
+        lines.push(format!(
+            "End the drill with `{sudo}lictor reset -force{flag}`, and delete the backups that it keeps."
+        ));
+    }
+    if let Origin::First { is_recovery: true, domain, .. } = &setup.origin {
         lines.push(format!(
             "\nThis server has the domain {domain}. If your other hosts have another one, reset this server, and restore with -domain."
         ));

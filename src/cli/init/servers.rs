@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::layout::{Layout, stored_secrets};
 use crate::client::Client;
-use lictor_admission::host::stored_servers;
+use lictor_admission::host::{Stored, stored_servers};
 use lictor_catalog::Secret;
 use lictor_cluster::{TokenPurpose, local::node_id};
 use lictor_config::Config;
@@ -44,6 +44,15 @@ pub fn own_client(layout: &Layout, config: &Config) -> Result<Client, String> {
     Client::of_host(layout, &reachable_address(*address).to_string())
 }
 
+/// Returns a connector that trusts `ca_file`, or the authorities that have replaced it in `stored`.
+pub fn connector(config: &Config, stored: &Stored) -> Result<Connector, String> {
+    let settings = &config.agent.reloadable;
+    let certificates = Arc::new(Tls::from(Loaded::load(&settings.tls)?));
+    stored.apply_trust(&certificates);
+    let tls = AgentTls::new(certificates, &settings.dns.domain, &config.datacenter.as_str().into());
+    Ok(Connector { local_address: Ipv4Addr::UNSPECIFIED.into(), tls: Some(tls) })
+}
+
 impl Servers {
     /// Uses the servers in `known`, those that the agent has known last, and those in `retry_join`.
     pub fn new(config: &Config, data_dir: &Path, mut known: Vec<SocketAddr>) -> Result<Servers, String> {
@@ -55,16 +64,14 @@ impl Servers {
             }
         }
         let settings = &config.agent.reloadable;
-        let certificates = Arc::new(Tls::from(Loaded::load(&settings.tls)?));
         let stored = stored_secrets(data_dir);
-        stored.apply_trust(&certificates);
+        let connector = connector(config, &stored)?;
         let rotated = Some(stored.token).filter(|token| !token.0.is_empty());
-        let tls = AgentTls::new(certificates, &settings.dns.domain, &config.datacenter.as_str().into());
         // Root must not create a file in the directory of the agent.
         let has_id = data_dir.join("node-id").exists();
         Ok(Servers {
             addresses: known,
-            connector: Connector { local_address: Ipv4Addr::UNSPECIFIED.into(), tls: Some(tls) },
+            connector,
             token: rotated.unwrap_or_else(|| settings.tokens[TokenPurpose::Agent as usize].clone()),
             node_id: node_id(has_id.then_some(data_dir), config.node_id)?,
         })

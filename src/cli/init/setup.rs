@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::{
+    backup::{Backup, Purpose},
     consul::ConsulAgent,
     layout::{
         ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, HostFile, KEYS, KNOWN, Layout, SECRETS,
@@ -27,12 +28,12 @@ use lictor_admission::{
     authority::create_first_authority,
     decide::address::Choice,
     host::{HostKey, SERVERS_FILE, join},
+    restore::{ORIGINAL_FILE, TAKE_OVER_FILE},
 };
 use lictor_catalog::{HostRole, Invitation, Secret, check_host_name};
 use lictor_cluster::data_dir::BACKUPS_DIRECTORY;
 use lictor_cluster::data_dir::DataDir;
 use lictor_io::{atomic_file, random};
-use lictor_raft::read_archive;
 use lictor_rpc::{HostAction, HostResponse, Joined};
 
 pub enum Origin {
@@ -40,7 +41,10 @@ pub enum Origin {
     First {
         datacenter: String,
         domain: String,
-        snapshot: Option<PathBuf>,
+        /// Whether the snapshot replaces lost servers, whose `admin.token` stays valid.
+        is_recovery: bool,
+        /// It is read only on a new host.
+        backup: Option<Box<Backup>>,
     },
     Invited(InvitationLine),
 }
@@ -73,8 +77,6 @@ pub struct Before {
     former_token: Option<PathBuf>,
 }
 
-/// Maximum size of a snapshot after decompression. A larger one is rejected.
-const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 /// The files `lictor.hcl` of the packages, without comments and white space.
 const PACKAGED: [&str; 2] = [
     r#"server=truebootstrap_expect=1data_dir="/var/lib/lictor"bind_addr="127.0.0.1"lictor{dns{listen=["127.0.0.1:53"]}}"#,
@@ -117,7 +119,7 @@ impl Setup {
     }
 
     fn writes_admin_token(&self) -> bool {
-        matches!(self.origin, Origin::First { snapshot: None, .. })
+        matches!(self.origin, Origin::First { is_recovery: false, .. })
     }
 
     /// Checks that the setup overwrites nothing. Returns `None` if a setup has been completed before.
@@ -154,6 +156,8 @@ impl Setup {
                     SEED_FILE,
                     SERVERS_FILE,
                     SNAPSHOT_FILE,
+                    ORIGINAL_FILE,
+                    TAKE_OVER_FILE,
                     BACKUPS_DIRECTORY,
                 ]
                 .iter()
@@ -174,7 +178,7 @@ impl Setup {
         if keys.is_symlink() {
             return Err(format!("{}: found a link; expected a directory or nothing", keys.display()));
         }
-        let is_token_replaced = !matches!(self.origin, Origin::First { snapshot: Some(_), .. })
+        let is_token_replaced = !matches!(self.origin, Origin::First { is_recovery: true, .. })
             && host.is_none()
             && self.layout.file(ADMIN_TOKEN).exists();
         let mut names = (1..).map(|number| self.layout.file(&format!("{ADMIN_TOKEN}.{number}")));
@@ -199,8 +203,8 @@ impl Setup {
             }
         };
         let (joined, authorities) = match &self.origin {
-            Origin::First { datacenter, domain, snapshot } => self
-                .first(datacenter, domain, snapshot.as_deref())
+            Origin::First { datacenter, domain, backup, .. } => self
+                .first(datacenter, domain, backup.as_deref())
                 .inspect_err(|_| self.remove_files(before))?,
             Origin::Invited(line) => {
                 let (node, token) = (self.own.node.as_str().into(), Secret(token.as_str().into()));
@@ -264,7 +268,7 @@ impl Setup {
             set_mode(directory, if directory == data { 0o700 } else { 0o755 })?;
         }
         // An interrupted setup may have had another role.
-        [SEED_FILE, SNAPSHOT_FILE]
+        [SEED_FILE, SNAPSHOT_FILE, ORIGINAL_FILE, TAKE_OVER_FILE]
             .iter()
             .try_for_each(|name| atomic_file::remove(&self.layout.data.join(name)))?;
         let token =
@@ -293,30 +297,17 @@ impl Setup {
         &self,
         datacenter: &str,
         domain: &str,
-        snapshot: Option<&Path>,
+        backup: Option<&Backup>,
     ) -> Result<(Joined, String), String> {
         let management = Secret(random::id().to_string().into());
-        let authority = match snapshot {
-            None => {
-                self.write(ADMIN_TOKEN, &format!("{}\n", management.0))?;
-                create_first_authority(datacenter)?
-            }
-            Some(path) => {
-                let bytes = fs::read(path).map_err(atomic_file::with_path(path))?;
-                let (_, catalog) = read_archive(&bytes[..], SNAPSHOT_BYTES_MAX)
-                    .map_err(|error| format!("{}: {error}", path.display()))?;
-                // The token of the only server may have been deleted.
-                let mut hosts = catalog.tokens().filter_map(|token| token.host.as_deref());
-                let has_server =
-                    hosts.any(|host| host.is_server && host.datacenter.eq_ignore_ascii_case(datacenter));
-                let authority =
-                    catalog.agents_authority().filter(|authority| has_server && !authority.key.0.is_empty());
-                let authority = authority.ok_or_else(|| {
-                    format!("{}: expected a snapshot of the primary datacenter {datacenter}, which `lictor init` has created. If it has another name, see -datacenter. Any other datacenter starts with a new invitation, and then `lictor snapshot restore`", path.display())
-                })?;
-                atomic_file::write(&self.layout.data.join(SNAPSHOT_FILE), &bytes)?;
-                lictor_catalog::AgentsAuthority::clone(authority)
-            }
+        match backup.map(|backup| &backup.purpose) {
+            None => self.write(ADMIN_TOKEN, &format!("{}\n", management.0))?,
+            Some(Purpose::Trial(admin)) => self.write(ADMIN_TOKEN, &format!("{}\n", admin.0))?,
+            Some(Purpose::Recovery { .. }) => {}
+        }
+        let authority = match backup {
+            None => create_first_authority(datacenter)?,
+            Some(backup) => backup.write(&self.layout.data).map(|()| backup.authority.clone())?,
         };
         let joined = Joined {
             role: HostRole::Server,

@@ -227,6 +227,12 @@ table! {
         ForeignServer = "foreign_server",
             "this server has the catalog of another datacenter with the same name",
             "stop it and delete its data directory, or run `lictor force-leave` for the servers that it replaces";
+        TwoSetsOfServers = "two_sets_of_servers",
+            "a second set of servers has the secrets of this datacenter, and a leader of its own",
+            "run `sudo lictor reset -local -force` on the servers that you give up, and `sudo lictor rejoin ADDRESS` on the hosts that follow them";
+        RestoreOnHold = "restore_on_hold",
+            "this restored server attracts no further hosts, because it has seen the original servers",
+            "run `sudo lictor init -take-over` there if it replaces them, and otherwise `sudo lictor reset -local -force`";
     }
 
     /// A host [cannot reach the servers](../outages.md#a-host-that-cannot-reach-the-servers), and reports health by gossip

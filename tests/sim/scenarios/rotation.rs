@@ -29,7 +29,7 @@ scenarios![
 
 const WEB: &str = "web.service.consul.";
 
-fn rotate(site: &Site) -> String {
+pub fn rotate(site: &Site) -> String {
     Process::start(&mut site.command(&["rotate", "-yes"])).finish(10 * DEADLINE).success()
 }
 
@@ -337,7 +337,7 @@ fn holder_of_an_old_backup_gets_no_host_and_no_secret() {
     let snapshot = backups.join("a.snap").display().to_string();
     oak.run(&["snapshot", "save", &admin, &snapshot]).success();
     fir.agent = None;
-    let thief = Site::joined("thief", &["-restore", &snapshot]);
+    let thief = Site::joined("thief", &["-restore", &snapshot, "-take-over"]);
     rotate(&oak);
 
     for victim in [&oak, &ash] {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::host::stored::Abandoned;
 use lictor_catalog::Rotation;
 
 fn has(line: &str, flag: &str) -> bool {
@@ -32,7 +33,8 @@ fn answer(line: &str) -> Answer {
     let pool = if has(line, "primary") { Kind::Wan } else { Kind::Lan };
     let server = Evidence {
         from: key.map(|_| (([10, 0, 0, 1], 8300).into(), pool)),
-        key,
+        key: key.filter(|_| !has(line, "unproved")),
+        is_hearsay: has(line, "heard"),
         accessor: key,
         is_member: !has(line, "outside-gossip"),
         is_foreign: has(line, "foreign"),
@@ -40,6 +42,8 @@ fn answer(line: &str) -> Answer {
     };
     let offer = SecretsResponse {
         secrets: secrets(line),
+        is_on_hold: has(line, "on-hold"),
+        datacenter_id: ids(value(line, "id", "")).pop_first(),
         is_from_leader: has(line, "leader"),
         ..SecretsResponse::default()
     };
@@ -53,6 +57,7 @@ fn host_believes_the_servers_that_the_cases_name() {
         let stored = Stored {
             secrets: (!has(host, "empty")).then(|| secrets(host)),
             removed_servers: ids(value(host, "removed", "")),
+            abandoned: Abandoned { ids: ids(value(host, "abandoned", "")), ..Abandoned::default() },
             ..Stored::default()
         };
         let answers = Vec::from_iter(servers.iter().map(|line| answer(line)));

@@ -364,10 +364,10 @@ impl Follower {
                 self.logged.clone_from(error);
             }
             Err(NoSecrets::Unavailable(error)) if self.attempts == ADVICE_ATTEMPTS && self.is_lost() => {
-                let flag = if self.fetcher.is_secondary_server() { " -wan" } else { "" };
+                let command = if self.fetcher.is_secondary_server() { "join -wan" } else { "rejoin" };
                 tracing::warn!(
                     error,
-                    "no server sends the secrets of this host; if the servers have moved, run `lictor join{flag} ADDRESS` on this host"
+                    "no server sends the secrets of this host; if the servers have moved, run `lictor {command} ADDRESS` on this host"
                 );
             }
             Err(error) => tracing::debug!(?error, "cannot fetch the secrets of this host"),

@@ -1,0 +1,159 @@
+//! Moves this host to the servers that root has named.
+//!
+//! `lictor rejoin` fetches the secrets from one of them, and leaves an [`Order`] in the data directory. The agent follows it at
+//! its next start. Nothing else makes a host forget that a server was removed.
+
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    net::{IpAddr, SocketAddr},
+    path::Path,
+};
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{
+    files::{REMOVED_FILE, SECRETS_FILE, SERVERS_FILE, stored_servers},
+    key::HostKey,
+    older,
+    stored::Stored,
+};
+use lictor_catalog::Text;
+use lictor_cluster::{
+    data_dir::{HTTPS_CERTIFICATE_FILE, INVITED_CERTIFICATE_FILE},
+    followed_datacenter_id, set_followed_datacenter_id,
+};
+use lictor_io::{
+    atomic_file::{self, read_json, with_path, write_json},
+    clock,
+    net::Stream,
+};
+use lictor_rpc::{ConnectError, Connector, HostStatus, NoSecrets, SecretsConnection, SecretsRequest};
+
+/// Name of the file with an [`Order`] in the data directory.
+pub const ORDER_FILE: &str = "rejoin.json";
+
+/// The host that is to move.
+pub struct Mover<'a> {
+    pub datacenter: Text,
+    pub node: Text,
+    pub key: HostKey,
+    pub stored: Stored,
+    pub data_dir: &'a Path,
+    /// The IP addresses in `retry_join`.
+    pub joins: Vec<IpAddr>,
+}
+
+/// The state with which the agent starts next.
+#[derive(Serialize, Deserialize)]
+pub struct Order {
+    pub server: SocketAddr,
+    /// Whether that server belongs to another set than the one that the host follows.
+    pub changes_set: bool,
+    datacenter_id: Option<Uuid>,
+    removed_servers: BTreeSet<Uuid>,
+    stored: Stored,
+}
+
+/// Why a host cannot move to a server.
+#[derive(Debug, thiserror::Error)]
+pub enum RejoinError {
+    #[error(transparent)]
+    Connection(#[from] ConnectError),
+    #[error(transparent)]
+    NoSecrets(#[from] NoSecrets),
+}
+
+impl Mover<'_> {
+    /// Fetches the secrets from a server that `connector` trusts, or whose key the host knows. The caller sets the time limit.
+    pub async fn ask(&self, connector: &Connector, server: SocketAddr) -> Result<Order, RejoinError> {
+        let stream = Stream::connect(server).await.map_err(ConnectError::Tcp)?;
+        let connection =
+            SecretsConnection::over(stream, connector, server, self.stored.server_keys().clone()).await?;
+        let request = SecretsRequest {
+            datacenter: self.datacenter.clone(),
+            node: self.node.clone(),
+            key: self.key.public().to_vec(),
+            signature: self.key.sign(&connection.challenge()).map_err(NoSecrets::Unavailable)?,
+            needs_credential: true,
+            needs_removed_servers: true,
+            ..SecretsRequest::default()
+        };
+        let mut status = HostStatus::from(connection.send(request.clone()).await);
+        if status.removed_servers.is_none() {
+            older::complete(&mut status, &request, connector, server).await;
+        }
+        Ok(self.order(server, status)?)
+    }
+
+    fn order(&self, server: SocketAddr, status: HostStatus) -> Result<Order, NoSecrets> {
+        let offer = status.secrets?;
+        let former_id = followed_datacenter_id(self.data_dir);
+        let changes_set = match offer.datacenter_id {
+            Some(id) => former_id != Some(id),
+            // Servers before 0.4.0 send no ID.
+            None => !stored_servers(self.data_dir).contains(&server),
+        };
+
+        let mut stored = Stored {
+            requires_proofs: offer.secrets.are_managed,
+            abandoned: self.stored.abandoned.clone(),
+            ..Stored::default()
+        };
+        if changes_set {
+            stored.abandoned.ids.extend(former_id);
+            stored.abandoned.addresses.extend(&self.joins);
+        }
+        // A server without an ID may be in any set, and names it after its upgrade.
+        stored.abandoned.ids.retain(|id| offer.datacenter_id.is_some_and(|chosen| chosen != *id));
+        stored.abandoned.addresses.remove(&server.ip());
+        if offer.secrets.rotation.number > 0 {
+            stored.token = offer.secrets.token.clone();
+        }
+        stored.secrets = Some(offer.secrets);
+        Ok(Order {
+            server,
+            changes_set,
+            datacenter_id: offer.datacenter_id,
+            removed_servers: status.removed_servers.unwrap_or_default(),
+            stored,
+        })
+    }
+}
+
+/// Follows the order in a data directory, if it has one. After a failure, the next start tries again.
+pub(super) fn follow_order(data_dir: &Path) {
+    let order = read_json::<Order>(&data_dir.join(ORDER_FILE));
+    if let Err(error) = order.and_then(|order| order.map_or(Ok(()), |order| order.follow(data_dir))) {
+        tracing::error!(error, "cannot move this host to the servers from `lictor rejoin`");
+    }
+}
+
+impl Order {
+    /// Replaces all that the agent has stored about its servers. The replica stays, so that DNS keeps working.
+    fn follow(&self, data_dir: &Path) -> Result<(), String> {
+        let unless_missing = |result: io::Result<()>| match result {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result.map_err(with_path(data_dir)),
+        };
+        if self.changes_set {
+            // A server keeps its log only if it may still belong to the same set.
+            if self.datacenter_id.is_some() {
+                let aside = format!("raft.abandoned-{}", clock::utc().format("%Y%m%d-%H%M%S"));
+                unless_missing(fs::rename(data_dir.join("raft"), data_dir.join(aside)))?;
+            }
+            unless_missing(fs::remove_dir_all(data_dir.join("serf")))?;
+            for name in [INVITED_CERTIFICATE_FILE, HTTPS_CERTIFICATE_FILE] {
+                atomic_file::remove(&data_dir.join(name))?;
+            }
+            set_followed_datacenter_id(data_dir, self.datacenter_id)?;
+        }
+        write_json(&data_dir.join(SECRETS_FILE), &self.stored)?;
+        write_json(&data_dir.join(REMOVED_FILE), &self.removed_servers)?;
+        write_json(&data_dir.join(SERVERS_FILE), &[self.server])?;
+        tracing::info!(server = %self.server, "following the servers from `lictor rejoin`");
+        atomic_file::remove(&data_dir.join(ORDER_FILE))?;
+        atomic_file::sync_directory(data_dir)
+    }
+}

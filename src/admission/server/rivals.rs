@@ -1,0 +1,131 @@
+//! Reports a second set of servers with the secrets of this datacenter, and puts a restore on hold while the original may be in use.
+//!
+//! A restored server asks the addresses in its backup. A leader asks the servers that have asked it, and those of its missing hosts.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::PathBuf,
+    sync::Arc,
+};
+
+use super::missing_hosts::missing;
+use crate::{
+    context::{Context, HOLD_TAG},
+    gossip_port::Visitor,
+    host::Keeper,
+    restore::{
+        ORIGINAL_FILE, Original, TAKE_OVER_FILE,
+        search::{Leader, Search, trusting},
+    },
+};
+use lictor_catalog::{Subscribe, Table, changes_of};
+use lictor_io::{
+    atomic_file,
+    mutex::lock,
+    pace::{SLOW, STEADY},
+    problems::Code,
+    supervisor::Job,
+    task::spawn_blocking,
+};
+use lictor_raft::Raft;
+
+struct Watch {
+    context: Arc<Context>,
+    keeper: Arc<Keeper>,
+    raft: Raft,
+    data_dir: PathBuf,
+    /// Empty unless this server was restored.
+    original: Original,
+    /// The servers of other sets that had a leader in the last round.
+    rivals: BTreeMap<SocketAddr, Leader>,
+    two_sets: Job,
+    on_hold: Job,
+    has_tag: bool,
+}
+
+/// Watches for other sets of servers. Never returns in the primary datacenter.
+pub async fn watch(context: Arc<Context>, keeper: Arc<Keeper>, raft: Raft) {
+    let Some(data_dir) = context.data_dir.clone().filter(|_| context.is_in_primary()) else { return };
+    let warn = |error: &String| tracing::warn!(error, "cannot read from which servers this one was restored");
+    let original = atomic_file::read_json(&data_dir.join(ORIGINAL_FILE)).inspect_err(warn);
+    let changes = changes_of(&raft, vec![Table::AgentsAuthority.topic()]);
+    let driver = context.driver("looking for other sets of servers").on(changes).every(SLOW).resting(STEADY);
+    let mut watch = Watch {
+        two_sets: context.cluster.supervisor().job(Code::TwoSetsOfServers),
+        on_hold: context.cluster.supervisor().job(Code::RestoreOnHold),
+        original: original.ok().flatten().unwrap_or_default(),
+        rivals: BTreeMap::new(),
+        has_tag: false,
+        context,
+        keeper,
+        raft,
+        data_dir,
+    };
+    watch.announce_hold().await;
+    driver.run(async move || watch.run_round().await).await
+}
+
+impl Watch {
+    async fn run_round(&mut self) {
+        self.rivals = self.find_rivals().await.unwrap_or_default();
+        let addresses = Vec::from_iter(self.rivals.keys().map(|server| server.ip().to_string())).join(", ");
+        self.two_sets.report(&if addresses.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("it answers at {addresses}"))
+        });
+        self.two_sets.escalate();
+
+        // The original has another ID if it was restored in place since the backup.
+        let Original { datacenter_id, servers, seen_at } = &mut self.original;
+        let is_original = |(server, leader): &(&SocketAddr, &Leader)| {
+            servers.contains(server) || Some(**leader) == datacenter_id.map(Leader::Of)
+        };
+        let found =
+            self.rivals.iter().find(is_original).map(|(server, _)| *server).filter(|_| seen_at.is_none());
+        *seen_at = found.or(*seen_at);
+        self.announce_hold().await;
+        if found.is_some() {
+            let path = self.data_dir.join(ORIGINAL_FILE);
+            let original = self.original.clone();
+            if let Ok(Err(error)) = spawn_blocking(move || atomic_file::write_json(&path, &original)).await {
+                tracing::warn!(error, "cannot store that the original servers still run");
+            }
+        }
+    }
+
+    /// Returns `None` if there is nothing to ask, or if this server may not know its own set.
+    async fn find_rivals(&self) -> Option<BTreeMap<SocketAddr, Leader>> {
+        let Watch { context, keeper, raft, .. } = self;
+        let mut servers = BTreeSet::from_iter(std::mem::take(&mut *lock(&keeper.rivals)));
+        servers.extend(self.rivals.keys().chain(&self.original.servers));
+        let hosts = if raft.is_leader() { missing(context, &raft.catalog()) } else { Vec::new() };
+        if servers.is_empty() && hosts.is_empty() || raft.leader().is_none() {
+            return None;
+        }
+        let search = Search {
+            visitor: Visitor::of_agent(context, keeper),
+            tls: trusting(raft.catalog().agents_authority()?).ok()?,
+            server_name: context.cluster.rpc().connector().tls.as_ref()?.server_name(),
+            server_port: Some(context.cluster.identity().server_port),
+        };
+        let peers = Vec::from_iter(raft.servers().iter().map(|server| server.peer.address));
+        let harmless = [Leader::Missing, Leader::Of(raft.datacenter_id()?)];
+        let found = search.run(servers, hosts, &peers).await;
+        Some(found.into_iter().filter(|(_, leader)| !harmless.contains(leader)).collect())
+    }
+
+    /// Reports whether the restore is on hold, to operators and to the other servers of this set.
+    async fn announce_hold(&mut self) {
+        let seen_at = self.original.seen_at.filter(|_| !self.data_dir.join(TAKE_OVER_FILE).exists());
+        self.on_hold
+            .report(&seen_at.map_or(Ok(()), |server| Err(format!("one has answered at {}", server.ip()))));
+        self.on_hold.escalate();
+        if self.has_tag != seen_at.is_some()
+            && self.context.pool.set_tag(HOLD_TAG.into(), seen_at.map(|_| "1".into())).await == Ok(Ok(()))
+        {
+            self.has_tag = seen_at.is_some();
+        }
+    }
+}
