@@ -299,3 +299,32 @@ fn upload_of_the_manual_encrypts_a_backup_with_age() {
     wait_for("an encrypted backup", decrypt, || oak.agent.as_ref().unwrap().log());
     oak.run_until(&["snapshot", "inspect", snapshot.to_str().unwrap()], "Index");
 }
+
+/// Production, the drill and the client agent all run the released program, until the client agent is moved back.
+#[test]
+fn host_that_a_released_drill_has_stranded_returns_to_released_servers() {
+    let Some(released) = released_program() else { return };
+    let mut oak = Site::join("oak", &released, &[]);
+    let mut ash = Site::join("ash", &released, &[&oak.invite(&[])]);
+    let admin = format!("-token={}", oak.read("keys/admin.token"));
+    let spare = Folder::new();
+    let snapshot = spare.join("a.snap").display().to_string();
+    oak.run_until(&["snapshot", "save", &snapshot], "Saved");
+    let refused =
+        run(piped(LICTOR).args(["init", "-node=elm", "-restore", &snapshot, "-dir"]).arg(spare.join("elm")));
+    assert!(refused.stderr.contains("still runs"), "{}", refused.text());
+
+    oak.agent = None;
+    let drill = Site::join("oak", &released, &["-restore", &snapshot]);
+    let is_stranded = || ash.folder.join("data/removed-servers.json").exists().then_some(());
+    ash.run_until(&["join", &drill.address.to_string()], "Successfully");
+    wait_for("the removal", is_stranded, || ash.agent.as_ref().unwrap().log());
+    drop(drill);
+    oak.start();
+
+    ash.program = LICTOR.into();
+    ash.run_until(&["rejoin", &oak.address.to_string()], "Start the agent again");
+    ash.start();
+    ash.run_until(&["kv", "put", &admin, "colour", "blue"], "Success");
+    oak.run_until(&["kv", "get", "colour"], "blue");
+}

@@ -5,12 +5,26 @@ use std::{fs, path::Path};
 use serde_json::{Value, json};
 
 use crate::{
+    site::sleep,
     support::{Finished, LICTOR, run, security::ROOT},
     world::{PRIMARY, World},
 };
 
 /// Sets all hosts up, and starts their agents. The token `ROOT` gets all rights.
 pub fn set_up(world: &mut World) {
+    set_up_first(world);
+    set_up_others(world);
+}
+
+/// Works like [`set_up`], and copies the data of the first server while it is alone.
+pub fn set_up_with_image(world: &mut World) {
+    set_up_first(world);
+    world.wait_for_web(&[0], PRIMARY, &[0]);
+    world.copy_data(0);
+    set_up_others(world);
+}
+
+fn set_up_first(world: &mut World) {
     world.hosts.iter_mut().for_each(|host| host.is_invited = true);
     init(world, 0, &[]).success();
     start(world, 0);
@@ -19,6 +33,9 @@ pub fn set_up(world: &mut World) {
     world.wait("a management token", |world| {
         world.api(0).send_as(&admin, "PUT", "/v1/acl/token", root.as_bytes())
     });
+}
+
+fn set_up_others(world: &mut World) {
     for at in world.others(&[0]) {
         let datacenter = world.hosts[at].datacenter.clone();
         let is_first = at == world.servers(&datacenter)[0];
@@ -43,6 +60,18 @@ pub fn replace(world: &mut World, at: usize, former_name: &str) {
         output(run(&mut world.cli(neighbour, &["remove", &datacenter, former_name])))
     });
     join(world, at, false);
+}
+
+/// Replaces the only server of the primary datacenter by one with its name and address, and with the data of a snapshot.
+pub fn restore_first_server(world: &mut World, snapshot: &str) {
+    world.kill(0);
+    let folder = format!("-dir={}", world.hosts[0].folder.display());
+    let mut reset = world.network.command(0, Path::new(LICTOR));
+    run(reset.args(["reset", "-yes", "-local", "-force", &folder])).success();
+    sleep(60);
+    init(world, 0, &["-restore", snapshot, "-take-over"]).success();
+    start(world, 0);
+    sleep(60);
 }
 
 fn join(world: &mut World, at: usize, is_first: bool) {

@@ -3,7 +3,7 @@
 use std::{
     fs,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Command,
     task::{Context, Waker},
     time::Duration,
@@ -18,8 +18,8 @@ use crate::{
         now, tcp,
     },
     support::{
-        DEADLINE, Finished, Folder, LICTOR, MACHINE, Process, exchange_tcp, fresh_address, machine, piped,
-        query, run, system::thread, try_request, wait_for,
+        DEADLINE, Finished, Folder, LICTOR, MACHINE, Process, copy_folder, exchange_tcp, fresh_address,
+        machine, piped, query, run, system::thread, try_request, wait_for,
     },
 };
 use lictor_io::sim::Listener;
@@ -58,6 +58,18 @@ impl Site {
         let site = Site { is_bound: false, ..Site::new(name) };
         site.set_host_address(Some(fresh_address()));
         site
+    }
+
+    /// Returns a machine with a copy of the files of a host that chooses its address. `api` is where that host has its HTTP API.
+    pub fn copy_of(name: &'static str, folder: &Path, api: Ipv4Addr) -> Site {
+        let copy = Site::roaming(name);
+        copy_folder(folder, &copy.folder);
+        for file in ["lictor.hcl", "keys/host.json"] {
+            let text = fs::read_to_string(copy.folder.join(file)).unwrap();
+            let text = text.replace(folder.to_str().unwrap(), copy.folder.to_str().unwrap());
+            copy.folder.write(file, &text.replace(&api.to_string(), &copy.address.to_string()));
+        }
+        copy
     }
 
     pub fn join(mut self, arguments: &[&str]) -> Site {
@@ -262,7 +274,11 @@ pub struct Program {
 
 impl Program {
     pub fn start() -> Program {
-        let listener = tcp::Listener::bind((LOOPBACK, 0).into()).unwrap();
+        Program::listen((LOOPBACK, 0).into())
+    }
+
+    pub fn listen(address: SocketAddr) -> Program {
+        let listener = tcp::Listener::bind(address).unwrap();
         Program { address: listener.local_addr().unwrap(), listener: Some(listener) }
     }
 

@@ -10,7 +10,7 @@ use super::{
 const NAME_SERVER: &str = "10.98.0.254";
 
 /// Repeats a line in the background until [`end_loop`], and logs whether it has succeeded.
-fn start_loop(host: &Host, name: &str, line: &str) {
+pub fn start_loop(host: &Host, name: &str, line: &str) {
     host.sh(&format!(
         "cat >/run/{name}.sh <<'END'
 until test -e /run/{name}.end; do if ({line}) >/dev/null; then echo ok; else echo failed; fi; sleep 0.02; done
@@ -29,7 +29,7 @@ fn wait_for_rounds(host: &Host, name: &str, count: usize) {
 
 /// Ends a loop, and checks that each round has succeeded.
 #[track_caller]
-fn end_loop(host: &Host, name: &str) {
+pub fn end_loop(host: &Host, name: &str) {
     host.wait_for(&format!("touch /run/{name}.end; ! systemctl is-active {name}"), "");
     assert_eq!(host.sh(&format!("sort -u /run/{name}.log")).success(), "ok\n", "{name} on {}", host.name);
 }

@@ -4,14 +4,21 @@
 //!
 //! 1. The name has the local instance while the agent returns that. Otherwise it has the one of the other datacenter.
 //! 2. An agent that sees more than half of the members prefers the other datacenter to a host that has been dead for 30 s.
+//! 3. An agent that has been cut off with a minority for 90 s keeps the local instance.
 
 use hickory_proto::op::ResponseCode;
 
-use super::{facts::Facts, model::LIMIT};
+use super::{
+    facts::Facts,
+    knowledge::{hears_false_failure, sees},
+    model::{LIMIT, Model},
+};
 use crate::{api::Answer, exceptions::Exception};
 
 /// The milliseconds for which the answers of an agent may disagree, because one of them can take 5 s.
 const DISAGREEMENT_MAX: u64 = 6000;
+/// The milliseconds in which an agent notices that it is cut off. It declares failures slowly, because no member confirms them.
+const ISOLATION: u64 = 3 * LIMIT;
 
 /// What one agent has answered since it started or continued.
 #[derive(Default)]
@@ -23,6 +30,12 @@ pub struct Failover {
     wrong_since: Option<u64>,
     /// Since when it sees most members, while the host of the local instance is dead.
     knowable_since: Option<u64>,
+    /// Why it may not know of that death.
+    obstacle: Option<Exception>,
+    /// When its gossip last had a reason to list that host as failed.
+    doubted_at: Option<u64>,
+    /// Since when it is cut off with a minority.
+    minority_since: Option<u64>,
 }
 
 impl Failover {
@@ -36,15 +49,23 @@ impl Failover {
     pub fn judge(
         &mut self,
         now: u64,
-        facts: &Facts,
+        model: &Model,
         at: usize,
         host: usize,
         answer: Option<&Answer>,
     ) -> Result<(), String> {
-        let is_knowable = !facts.hosts[host].responds && sees_most_members(facts, at);
+        let facts = model.facts();
+        let is_dead = !facts.hosts[host].responds;
+        let must_fail_over = is_dead && sees_most_members(facts, at);
+        self.obstacle = must_fail_over.then(|| model.death_obstacle(at, host)).flatten();
+        let is_knowable = must_fail_over && self.obstacle.is_none();
         self.knowable_since = is_knowable.then(|| self.knowable_since.unwrap_or(now));
+        self.minority_since = is_in_minority(facts, at).then(|| self.minority_since.unwrap_or(now));
+        if is_dead || !sees(facts, at, host) || hears_false_failure(facts, at, host) {
+            self.doubted_at = Some(now);
+        }
 
-        let is_wrong = !self.accepts(now, answer);
+        let is_wrong = !self.accepts(now, answer, is_dead);
         self.wrong_since = is_wrong.then(|| self.wrong_since.unwrap_or(now));
         if self.wrong_since.is_some_and(|since| since + DISAGREEMENT_MAX < now) {
             return Err(format!(
@@ -55,7 +76,7 @@ impl Failover {
         Ok(())
     }
 
-    fn accepts(&self, now: u64, answer: Option<&Answer>) -> bool {
+    fn accepts(&self, now: u64, answer: Option<&Answer>, is_dead: bool) -> bool {
         // The model has judged whether a query for one datacenter may fail.
         let Some(local) = &self.local else { return true };
         let is_from = |source: &Answer| answer.is_some_and(|answer| answer.addresses == source.addresses);
@@ -63,17 +84,30 @@ impl Failover {
             return self.remote.as_ref().is_none_or(is_from);
         }
 
-        // A stale answer with a dead host is the last resort.
-        let remote = self.remote.as_ref().filter(|remote| !remote.addresses.is_empty());
-        match (remote, self.knowable_since) {
-            (Some(remote), Some(since)) if local.is_stale => {
-                let is_recent = now < since + LIMIT;
-                is_from(remote)
-                    || is_from(local) && (is_recent || Exception::LastResortBeforeFailover.excuses(true))
-            }
-            _ => is_from(local),
+        // Only a stale answer can be the last resort.
+        let is_doubted = local.is_stale && self.doubted_at.is_some_and(|time| now < time + LIMIT);
+        if !is_doubted || self.minority_since.is_some_and(|since| since + ISOLATION <= now) {
+            return is_from(local);
         }
+        let Some(remote) = &self.remote else {
+            return answer.is_some_and(|answer| !answer.addresses.is_empty());
+        };
+        if remote.addresses.is_empty() {
+            return is_from(local);
+        }
+        if is_from(remote) {
+            return is_dead || Exception::UnreliableGossip.excuses(true);
+        }
+        let is_overdue = self.knowable_since.is_some_and(|since| since + LIMIT <= now);
+        is_from(local) && !is_overdue && self.obstacle.is_none_or(|obstacle| obstacle.excuses(true))
     }
+}
+
+/// Returns whether an agent reaches at most half of the running members, even through others.
+fn is_in_minority(facts: &Facts, at: usize) -> bool {
+    let running = || facts.agents(&facts.hosts[at].datacenter).filter(|other| facts.hosts[*other].responds);
+    let is_reached = |other: &usize| facts.reached_members(at).any(|relay| facts.has_gossip(relay, *other));
+    2 * running().filter(is_reached).count() <= running().count()
 }
 
 fn sees_most_members(facts: &Facts, at: usize) -> bool {

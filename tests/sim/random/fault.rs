@@ -57,6 +57,8 @@ pub enum Fault {
     Wipe(Vec<usize>),
     /// The agents start again with copies of their data directories from before the fault.
     RollBack(Vec<usize>),
+    /// The first server is off for this many seconds, and boots from an image of the time when it was alone.
+    EarlyImage(u64),
     /// An operator restores a snapshot of the datacenter of this host from before the fault.
     Restore(usize),
     /// The hosts lose power, and with it what they have not synced.
@@ -110,6 +112,7 @@ impl Fault {
         let mut suspensions = Vec::from_iter(self.loses_writes(world).map(Suspension::CatalogGoesBack));
         let without_replicas = match self {
             Fault::Wipe(hosts) => hosts.clone(),
+            Fault::EarlyImage(_) => vec![0],
             Fault::Lose(at) | Fault::Foreign(at) => vec![*at],
             Fault::Recover(at) => world.servers(&world.hosts[*at].datacenter),
             Fault::NeverReached(servers) => world.others(&world.agents(&world.hosts[servers[0]].datacenter)),
@@ -118,6 +121,7 @@ impl Fault {
         suspensions.extend(without_replicas.into_iter().map(Suspension::LosesReplicas));
         suspensions.extend(match self {
             Fault::RollBack(hosts) if hosts.len() == 1 => Some(Suspension::HasOlderData(hosts[0])),
+            Fault::EarlyImage(_) => Some(Suspension::HasOlderData(0)),
             Fault::Foreign(at) => Some(Suspension::IsForeign(*at)),
             Fault::Token(TokenFault { user: User::Agent(at), .. }) => Some(Suspension::LacksRights(*at)),
             _ => None,
@@ -138,6 +142,7 @@ impl Fault {
                 | Rename(_)
                 | Wipe(_)
                 | RollBack(_)
+                | EarlyImage(_)
                 | Restore(_)
                 | Recover(_)
                 | Storm(_)
@@ -146,7 +151,10 @@ impl Fault {
 
     /// Returns whether all agents keep their files, and with them their gossip keys.
     pub fn keeps_data(&self) -> bool {
-        !matches!(self, Fault::Lose(_) | Fault::Wipe(_) | Fault::RollBack(_) | Fault::Foreign(_))
+        !matches!(
+            self,
+            Fault::Lose(_) | Fault::Wipe(_) | Fault::RollBack(_) | Fault::EarlyImage(_) | Fault::Foreign(_)
+        )
     }
 
     /// Returns the hosts that are dead from the start of the fault to its end.
@@ -268,6 +276,14 @@ impl Fault {
                 restart(world, servers, World::roll_back);
                 (1..20).for_each(|number| move_instance(world, servers[0], "other", number));
                 world.set_frozen(absent, false);
+            }
+            Fault::EarlyImage(secs) => {
+                world.switch_off(&[0]);
+                world.network.machine(0).disk.boot();
+                thread::park_timeout(Duration::from_secs(*secs));
+                world.roll_back(0);
+                world.network.heal();
+                world.start(0);
             }
             Fault::LosePower(hosts) => {
                 lose_power(world, hosts);

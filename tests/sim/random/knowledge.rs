@@ -28,6 +28,7 @@ pub fn is_wrong(facts: &Facts, at: usize, hosts: &[usize], answer: &Answer) -> b
 
 /// Returns why the servers may be unable to store health. A voter in `failed` may have lost its vote, so all others
 /// are needed then. A voter in `missed` that has returned may still lack its vote, while one that is away keeps its own.
+/// Up to three invited servers always keep their votes.
 pub fn store_obstacle(
     facts: &Facts,
     datacenter: &str,
@@ -41,9 +42,12 @@ pub fn store_obstacle(
     let has_all_others = !able.iter().chain(&unable).any(is_failed) || unable.iter().all(is_failed);
     let certain = able.iter().filter(|at| !missed.contains(at)).count();
     let has_certain_majority = certain == able.len() || unable.is_empty() || certain > unable.len();
+    let keeps_votes =
+        able.len() + unable.len() <= 3 && facts.servers(datacenter).all(|at| facts.hosts[at].is_invited);
+    let has_quorum = keeps_votes || has_all_others && has_certain_majority;
     Exception::first([
         (!facts.can_store(datacenter), Exception::NoWorkingServers),
-        (!has_all_others || !has_certain_majority, Exception::RemovedVoter),
+        (!has_quorum, Exception::RemovedVoter),
     ])
 }
 

@@ -5,6 +5,7 @@ mod checks;
 mod choice;
 mod chores;
 mod clients;
+mod doubles;
 mod expected;
 mod external;
 mod facts;
@@ -39,12 +40,14 @@ mod watch;
 use fastrand::Rng;
 
 use self::{
+    doubles::beside_a_double,
     fault::Fault,
     setup::Setup,
     small::{reboot_beside_fault, single_server},
     trial::Trial,
 };
 use crate::{
+    exceptions::Exception,
     simulator::seed,
     world::{PRIMARY, Size},
 };
@@ -55,8 +58,10 @@ scenarios![
     short_storm_in_one_datacenter: 0..4,
     mass_failure: 0..2,
     blocked_connections: 0..2,
+    early_image: 0..2,
     single_server: small::SINGLE_SERVER_SEEDS,
     reboot_beside_fault: small::REBOOT_SEEDS,
+    beside_a_double: 0..4,
 ];
 
 const TWO_DATACENTERS: &[Size] = &[(3, 2), (3, 1)];
@@ -100,6 +105,20 @@ fn blocked_connections() {
             random,
         );
     });
+}
+
+/// The first server returns with the disk that it had before any other host was invited.
+fn early_image() {
+    let mut random = Rng::with_seed(seed());
+    let setup = Setup {
+        is_invited: true,
+        has_automatic_certificates: false,
+        has_early_image: true,
+        ..Setup::select(&mut random, TWO_DATACENTERS, true)
+    };
+    Exception::ImageMissesRotation.excuses(setup.rotates);
+    let setup = Setup { rotates: false, ..setup };
+    Trial::run(&setup, |trial| trial.go_through(&[Fault::EarlyImage(random.u64(..40))], random));
 }
 
 fn storm() {

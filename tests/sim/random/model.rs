@@ -133,8 +133,12 @@ struct Instance {
     /// Whether the host has restarted, and has had no gossip with the agent since. Another member can then pass that start
     /// on as news, even after the host has died again.
     has_unseen_start: bool,
-    /// Whether its host has booted, and the agent has not had to answer with it since.
+    /// Whether the agent has answered with it, and neither has lost data since.
+    is_known: bool,
+    /// Whether its invited host has booted, and there has been no quorum since.
     has_booted: bool,
+    /// Since when the report of that host can bring it back to the agent.
+    reported_since: Option<u64>,
     /// Whether its host was frozen or cut off before the agent had to know of the death. The agent then leaves it out
     /// because of its host, and may take it back with that host.
     was_hidden: bool,
@@ -309,6 +313,18 @@ impl Model {
         instance.may_be_unsaved |= disturbance.is_some();
         instance.missing_excuse = disturbance.or(instance.missing_excuse);
 
+        // A host that boots without a quorum needs no server to bring a known instance back.
+        instance.is_known &= is_judged;
+        instance.has_booted &= facts.majority(&facts.hosts[host].datacenter).is_empty();
+        let hears_report = is_neighbour
+            && facts.hosts[at].responds
+            && [at, host].iter().all(|agent| facts.hosts[*agent].has_good_network())
+            && sees(facts, at, host)
+            && !hears_false_failure(facts, at, host)
+            && !self.has(Suspension::KeysChange);
+        let is_reported = instance.has_booted && instance.is_known && is_healthy && hears_report;
+        follow(&mut instance.reported_since, now, is_reported);
+
         let is_connected = observer.is_connected && (!has_agent || facts.reach(host) == Reach::Full);
         follow(&mut instance.connected_since, now, is_connected);
         let can_save = facts.hosts[at].is_well() && !facts.hosts[at].is_disk_full;
@@ -360,6 +376,16 @@ impl Model {
         is_reliable(at) && reached.iter().any(|other| *other != at) && reached.iter().any(has_met)
     }
 
+    /// Returns why gossip may not show an agent that another host of its datacenter is dead.
+    pub fn death_obstacle(&self, at: usize, host: usize) -> Option<Exception> {
+        let host = &self.facts.hosts[host];
+        let instance = &self.views[&(at, Name::web(&host.datacenter))].instances[&host.address];
+        Exception::first([
+            (!self.has_witness(at, instance), Exception::NoWitness),
+            (self.uninformed.contains(&at), Exception::JoinNeedsTcp),
+        ])
+    }
+
     /// Returns whether the gossip keys may change while an agent cannot fetch them.
     fn may_miss_key(&self, at: usize) -> bool {
         let host = &self.facts.hosts[at];
@@ -392,7 +418,8 @@ impl Model {
                 may_be_unsaved: true,
                 missing_excuse: instance.missing_excuse.or(is_new.then_some(Exception::ChangeOnItsWay)),
                 has_unseen_start: true,
-                has_booted: has_booted || instance.has_booted,
+                is_known: instance.is_known && !loses_replicas && !has_older_data,
+                has_booted: has_booted && self.facts.hosts[at].is_invited || instance.has_booted,
                 may_lack_write: instance.may_lack_write,
                 cut_off_at: instance.cut_off_at,
                 ..Instance::default()
@@ -411,6 +438,8 @@ impl Model {
                     (instance.may_be_unsaved, Exception::OldStoredReplica),
                 ]));
                 instance.may_be_unsaved |= loses_replicas || has_older_data;
+                instance.is_known &= !loses_replicas && !has_older_data;
+                instance.reported_since = None;
                 instance.savable_since = None;
                 instance.dead_excuse = Some(Exception::OldStoredReplica);
                 (instance.connected_since, instance.knowable_since, instance.is_gone) = (None, None, false);
@@ -520,10 +549,7 @@ impl Model {
             // check, nor brings it back.
             let may_be_kept = name.only_host.is_none() || !has_agent && !instance.is_gone;
             excuses.push(if !is_present {
-                let lacks_quorum = is_neighbour && facts.majority(datacenter).is_empty();
-                instance
-                    .excuse_absence(now, answer.is_stale, lacks_quorum)
-                    .ok_or(Violation::Misses(*address))?
+                instance.excuse_absence(now, answer.is_stale).ok_or(Violation::Misses(*address))?
             } else if is_last_resort && may_be_kept {
                 instance.knowable_since = None;
                 instance.is_gone = false;
@@ -571,11 +597,11 @@ impl Model {
 impl Instance {
     /// Notes what an answer shows of the agent's knowledge.
     fn follow_answer(&mut self, now: u64, is_present: bool, may_be_forwarded: bool) {
+        self.is_known |= is_present;
         // An instance that has left the catalog returns only through the servers.
         if has_lasted(self.undisturbed_since, now, LIMIT) {
             if is_present || has_lasted(self.connected_since, now, LIMIT) {
                 self.missing_excuse = None;
-                self.has_booted = false;
             } else if self.missing_excuse.is_some_and(|excuse| excuse != Exception::OldStoredReplica) {
                 self.missing_excuse = Some(Exception::NoWorkingServers);
             }
@@ -592,12 +618,10 @@ impl Instance {
     }
 
     /// Returns why an answer may lack this healthy instance.
-    fn excuse_absence(&self, now: u64, is_stale: bool, lacks_quorum: bool) -> Option<Exception> {
-        if self.has_booted && lacks_quorum && self.missing_excuse == Some(Exception::NoWorkingServers) {
-            return Some(Exception::BootWithoutQuorum);
-        }
+    fn excuse_absence(&self, now: u64, is_stale: bool) -> Option<Exception> {
+        let excuse = self.missing_excuse.filter(|_| !has_lasted(self.reported_since, now, LIMIT));
         let is_rumored = is_stale && self.rumored_at.is_some_and(|time| now < time + RUMOR);
-        self.missing_excuse.or(is_rumored.then_some(Exception::OutdatedGossip))
+        excuse.or(is_rumored.then_some(Exception::OutdatedGossip))
     }
 
     /// Returns why an answer may have this dead instance.

@@ -302,6 +302,15 @@ const SMALL_CASES: &[Case] = &[
         trial.world.wait("a key", |world| world.api(0).put("/v1/kv/kept/other", "1"));
         check_round(trial.world, &round);
     }),
+    // A missing quorum does not excuse the instance of a host that has booted.
+    ("web.service.dc1.consul. breaks a rule, Misses", |trial| {
+        sleep(2);
+        services::set_running(trial.world.api(1), false);
+        trial.world.api(1).put("/v1/agent/service/maintenance/web?enable=true", "").unwrap();
+        let faults = [Fault::Boot(1, 5), Fault::Kill(vec![0]), Fault::ShutDown(1, 0)];
+        trial.begin_faults(&Round::new(), &faults, &[None, None, None], &mut fastrand::Rng::new());
+        sleep(50);
+    }),
 ];
 
 /// Returns the case whose number is the seed.

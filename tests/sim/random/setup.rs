@@ -4,6 +4,7 @@ use fastrand::Rng;
 
 use super::{
     chores::configure_sources,
+    doubles::Double,
     external,
     followers::{GRPC_CONFIG, Kind},
     parents, records, secondary, services,
@@ -34,6 +35,9 @@ pub struct Setup {
     pub has_policy: bool,
     /// Where the service `solo` runs. It needs invited hosts in two datacenters.
     pub solo: Option<Placement>,
+    /// Whether the first invited server is copied while it is alone.
+    pub has_early_image: bool,
+    pub double: Option<Double>,
     pub has_reloads: bool,
     pub changes_key: bool,
     pub removes_host: bool,
@@ -97,7 +101,11 @@ impl Setup {
     pub fn run(&self, test: impl FnOnce(&mut World, Option<Recorded>) + Send) {
         let recorded = std::sync::Mutex::new(self.has_sources.then(Recorded::start));
         let prepare = |host: &mut Host| self.prepare(host, recorded.lock().unwrap().as_ref());
-        let set_up = if self.is_invited { invited::set_up } else { World::set_up_by_hand };
+        let set_up = match (self.is_invited, self.has_early_image) {
+            (true, true) => invited::set_up_with_image,
+            (true, false) => invited::set_up,
+            (false, _) => World::set_up_by_hand,
+        };
         World::run_from(&self.sizes, prepare, set_up, |world| {
             let recorded = recorded.lock().unwrap().take();
             test(world, recorded);

@@ -1,6 +1,6 @@
-//! Two known defects that keep a running agent out of its datacenter until another fault ends.
+//! A known defect that keeps a running agent out of its datacenter until another fault ends.
 //!
-//! A seed that meets one stops that agent for the rest of the fault. All rules then apply to the other hosts.
+//! A seed that meets it stops that agent for the rest of the fault. All rules then apply to the other hosts.
 
 use std::time::Duration;
 
@@ -21,7 +21,6 @@ pub fn find_suspect(world: &World, faults: &[Fault]) -> Option<(usize, Exception
         Fault::Wipe(hosts) if lacks_primary(world, hosts[0]) => {
             Some((hosts[0], Exception::WipedHostNeedsPrimary))
         }
-        Fault::Boot(at, _) if is_needed_for_quorum(world, *at) => Some((*at, Exception::RebootCostsVote)),
         _ => None,
     })
 }
@@ -31,8 +30,7 @@ pub fn stop_if_stranded(world: &mut World, at: usize, defect: Exception) -> bool
     thread::park_timeout(Duration::from_millis(LIMIT));
     let mut others = world.servers(&world.hosts[at].datacenter);
     others.retain(|other| *other != at && world.hosts[*other].responds());
-    let shows_defect = if defect == Exception::RebootCostsVote { lacks_vote_at } else { is_absent_at };
-    let is_stranded = others.iter().any(|other| shows_defect(world, at, *other));
+    let is_stranded = others.iter().any(|other| is_absent_at(world, at, *other));
     if defect.excuses(is_stranded) {
         say(&format!("{} is stopped, because of {defect:?}", world.hosts[at].name));
         world.kill(at);
@@ -46,24 +44,6 @@ fn lacks_primary(world: &World, at: usize) -> bool {
     let host = &world.hosts[at];
     let is_unserved = facts.reach_of(at, PRIMARY) == Reach::None || !facts.can_store(PRIMARY);
     host.is_invited && host.datacenter != PRIMARY && is_unserved
-}
-
-/// Returns whether the servers can write with this host, but not without it.
-fn is_needed_for_quorum(world: &World, at: usize) -> bool {
-    let datacenter = &world.hosts[at].datacenter;
-    let mut facts = Facts::of(world);
-    let can_store = facts.can_store(datacenter);
-    facts.hosts[at].responds = false;
-    can_store && !facts.can_store(datacenter)
-}
-
-/// Returns whether the Raft configuration of `other` gives a server no vote.
-fn lacks_vote_at(world: &World, at: usize, other: usize) -> bool {
-    let Ok(configuration) = world.api(other).get("/v1/operator/raft/configuration?stale") else {
-        return false;
-    };
-    let mut peers = configuration["Servers"].as_array().into_iter().flatten();
-    !peers.any(|peer| peer["Node"] == world.hosts[at].name && peer["Voter"] == true)
 }
 
 /// Returns whether `other` does not list an agent as a living member.

@@ -10,6 +10,7 @@ use super::{
     },
     chores::Chore,
     clients::{Client, FIXED, Kept, Round},
+    doubles,
     external::External,
     fault::Fault,
     followers::{Follower, check_followers},
@@ -31,6 +32,7 @@ use super::{
 use crate::{
     exceptions::Exception,
     simulator::now,
+    site::Site,
     support::system::{say, thread},
     world::{PRIMARY, World},
 };
@@ -45,6 +47,8 @@ pub struct Trial<'a> {
     solo_hosts: Vec<usize>,
     setup: &'a Setup,
     chores: Vec<Chore>,
+    /// A machine with secrets of these datacenters. It runs until the faults end.
+    double: Option<Site>,
 }
 
 /// The milliseconds for which a fault lasts at least, so that the rules with a limit apply.
@@ -58,6 +62,7 @@ impl Trial<'_> {
     pub fn run(setup: &Setup, test: impl FnOnce(Trial) + Send) {
         say(&format!("{setup:?}"));
         setup.run(|world, recorded| {
+            let double = setup.double.map(|double| double.prepare(world));
             let secondary =
                 Secondary::start(world.servers(PRIMARY).into_iter().map(|at| world.api(at)).collect());
             for datacenter in world.datacenters() {
@@ -79,7 +84,7 @@ impl Trial<'_> {
                 Vec::from_iter(world.hosts.iter().map(|host| &host.name).enumerate())
             ));
             let watch = Watch::start(world, &solo_hosts);
-            test(Trial { watch, world, secondary, followers, external, solo_hosts, setup, chores });
+            test(Trial { watch, world, secondary, followers, external, solo_hosts, setup, chores, double });
         });
     }
 
@@ -90,6 +95,7 @@ impl Trial<'_> {
             policy::write_and_check(self.world);
         }
         let sizes = Sizes::read(self.world);
+        self.double.iter_mut().for_each(doubles::start);
         let loses_data = !faults.iter().all(Fault::keeps_data);
         if self.setup.changes_key && !Exception::NewKeysWithLostData.excuses(loses_data) {
             self.chores.push(Chore::key(self.world));
@@ -232,6 +238,7 @@ impl Trial<'_> {
     fn heal(&mut self, faults: &[Fault]) {
         let world = &mut *self.world;
         say("the faults end");
+        self.double = None;
         world.network.heal();
         world.hosts.iter().for_each(|host| services::set_running(host.api, true));
         if self.setup.has_policy {

@@ -267,7 +267,7 @@ impl State {
             }
             Subject::Failover => {
                 let host = solo_host.expect("each datacenter has an instance");
-                if let Err(error) = failover.judge(now(), self.model.facts(), at, host, answer.as_ref()) {
+                if let Err(error) = failover.judge(now(), &self.model, at, host, answer.as_ref()) {
                     panic!("{} breaks the failover rule: {error}", place.name);
                 }
             }

@@ -194,7 +194,9 @@ fn removal_of_a_lost_server_says_what_it_knew_and_where_its_token_works() {
     assert!(!printed.contains("Warning"), "{printed}");
 
     yew.agent = None;
-    wait_for("two voters", || (oak.voters() == 2).then_some(()), || oak.log());
+    oak.wait_for_name(WEB, &[&oak, &elm]);
+    let address = format!("-address={}:8300", yew.address);
+    oak.run(&["operator", "raft", "remove-peer", &address]).success();
     links().cut_off(far.address, &[oak.address, elm.address]);
     let printed = oak.run(&["remove", "yew"]).text();
     for text in ["Removed yew", "knows all secrets", "dc2 does not respond"] {

@@ -423,7 +423,6 @@ fn invited_host_takes_its_node_and_its_lock_from_a_snapshot_of_consul() {
     assert!(lock.lines().any(|line| line.starts_with("Session") && line.len() > 36), "{lock}");
 }
 
-/// Autopilot removes the server after some seconds. Its problem then becomes that of two voters.
 fn status_names_a_dead_server_without_a_gap() {
     let [oak, _elm, mut yew] = servers();
     oak.wait_for_status(Finished::is_success);
@@ -434,7 +433,7 @@ fn status_names_a_dead_server_without_a_gap() {
         let status = oak.run(&["status"]);
         assert!(!status.is_success() && status.text().contains("yew"), "{}", status.text());
     }
-    oak.wait_for_status(|status| status.text().contains("has failed and was removed"));
+    oak.wait_for_status(|status| status.text().contains("does not respond to the leader"));
     yew.start();
     oak.wait_for_status(Finished::is_success);
 }

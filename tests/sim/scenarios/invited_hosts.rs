@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::{
     simulator::{links::links, now},
     site::{Site, servers, sleep},
-    support::{Finished, Folder, Process, copy_folder, fresh_address, run, run_with_input, wait_for},
+    support::{Finished, Folder, Process, fresh_address, run, run_with_input, wait_for},
 };
 
 scenarios![
@@ -33,7 +33,7 @@ scenarios![
 const WEB: &str = "web.service.consul.";
 
 /// Returns three voting servers that choose their addresses.
-fn roaming_servers() -> [Site; 3] {
+pub fn roaming_servers() -> [Site; 3] {
     let oak = Site::roaming("oak").join(&[]);
     let invitation = oak.invite(&["-server", "-uses=2"]);
     let [elm, yew] = ["elm", "yew"].map(|name| Site::roaming(name).join(&[&invitation]));
@@ -41,7 +41,7 @@ fn roaming_servers() -> [Site; 3] {
     [oak, elm, yew]
 }
 
-fn reset(site: &Site, flags: &[&str]) -> Finished {
+pub fn reset(site: &Site, flags: &[&str]) -> Finished {
     site.run(&[&["reset", &format!("-dir={}", site.folder.display())], flags].concat())
 }
 
@@ -237,13 +237,7 @@ fn init_names_a_wrong_address_and_a_blocked_port() {
 
 /// Boots a copy of a host's disk with another address.
 fn boot_copy(original: &Site) -> Site {
-    let mut copy = Site::roaming(original.name);
-    copy_folder(&original.folder, &copy.folder);
-    for file in ["lictor.hcl", "keys/host.json"] {
-        let text = fs::read_to_string(copy.folder.join(file)).unwrap();
-        let text = text.replace(original.folder.to_str().unwrap(), copy.folder.to_str().unwrap());
-        copy.folder.write(file, &text.replace(&original.address.to_string(), &copy.address.to_string()));
-    }
+    let mut copy = Site::copy_of(original.name, &original.folder, original.address);
     copy.start();
     copy
 }

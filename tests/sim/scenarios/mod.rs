@@ -5,10 +5,12 @@ mod audit_trail;
 mod backups;
 mod broken_files;
 mod client;
+mod clones;
 mod consul_snapshot;
 mod corrections;
 mod datacenters;
 mod departures;
+mod early_images;
 mod example;
 mod external_checks;
 mod external_database;
@@ -27,6 +29,7 @@ mod https;
 mod intruders;
 mod invitations;
 mod invited_hosts;
+mod kept_voters;
 mod latest_queries;
 mod listeners;
 mod long_runs;
@@ -60,9 +63,11 @@ mod stranded;
 mod supervision;
 mod templated_policies;
 mod too_few_healthy;
+mod two_sets;
 mod verdicts;
 mod wary_hosts;
 mod wire;
+mod without_quorum;
 
 pub const ALL: &[&[crate::runner::Scenario]] = &[
     audit::SCENARIOS,
@@ -70,10 +75,12 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     backups::SCENARIOS,
     broken_files::SCENARIOS,
     client::SCENARIOS,
+    clones::SCENARIOS,
     consul_snapshot::SCENARIOS,
     corrections::SCENARIOS,
     datacenters::SCENARIOS,
     departures::SCENARIOS,
+    early_images::SCENARIOS,
     example::SCENARIOS,
     external_checks::SCENARIOS,
     external_database::SCENARIOS,
@@ -93,6 +100,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     intruders::SCENARIOS,
     invitations::SCENARIOS,
     invited_hosts::SCENARIOS,
+    kept_voters::SCENARIOS,
     latest_queries::SCENARIOS,
     listeners::SCENARIOS,
     long_runs::SCENARIOS,
@@ -126,5 +134,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     templated_policies::SCENARIOS,
     too_few_healthy::SCENARIOS,
     verdicts::SCENARIOS,
+    two_sets::SCENARIOS,
     wary_hosts::SCENARIOS,
+    without_quorum::SCENARIOS,
 ];

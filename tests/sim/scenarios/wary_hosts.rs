@@ -36,6 +36,7 @@ scenarios![
     new_ca_file_ends_the_trust_in_the_known_servers,
     host_with_a_new_key_replaces_its_certificate_and_its_credential,
     damaged_files_are_reported,
+    call_of_a_stranger_causes_no_advice_to_trust_it,
     host_sends_nothing_to_a_removed_server_even_after_a_restart,
     gossip_with_an_unknown_key_causes_few_requests,
 ];
@@ -317,4 +318,17 @@ fn gossip_with_an_unknown_key_causes_few_requests() {
     }
     let count = server.requests().len() - before;
     assert!((1..=2).contains(&count), "{count} requests");
+}
+
+fn call_of_a_stranger_causes_no_advice_to_trust_it() {
+    let oak = Site::joined("oak", &[]);
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    let stranger = curious_server(&Site::joined("oak", &[]));
+    drop(oak);
+    for _ in 0..30 {
+        call(&stranger, &ash, 8301);
+        sleep(2);
+    }
+    let shown = ash.log() + &ash.run(&["status"]).text();
+    assert!(shown.contains("no server sends the secrets") && !shown.contains("ca.pem"), "{shown}");
 }
