@@ -59,8 +59,10 @@ const REFUSAL_TIME: Duration = Duration::from_secs(5);
 
 impl Judge {
     pub fn verdict(&self, doubt: Doubt, leader: &Credentials) -> Verdict {
-        // If the leader cannot compare the logs any more, only a server without a vote takes the risk.
-        let loses_nothing = leader.has_entries.unwrap_or(!self.voters.contains(self.id));
+        // If the leader cannot compare the logs any more, only a server without a vote takes the risk. One that has left
+        // still has the joint configuration that removes it.
+        let votes = self.voters.0.last().is_some_and(|newest| newest.contains(&self.id));
+        let loses_nothing = leader.has_entries.unwrap_or(!votes);
         // The servers that an operator has given up with a recovery must not undo it.
         let is_superseded = leader.recoveries < self.recoveries;
         match doubt {
@@ -119,6 +121,13 @@ mod tests {
             let leader = Credentials { has_entries, supporters, recoveries: 0 };
             assert_eq!(judge.verdict(doubt, &leader), expected, "{doubt:?} {leader:?}");
         }
+    }
+
+    #[test]
+    fn server_that_has_left_follows_an_only_voter_with_a_compacted_log() {
+        let voters = Voters(vec![[1, 2, 3].into(), [2, 3].into()]);
+        let judge = Judge { id: 1, voters, has_other_leader: false, recoveries: 0 };
+        assert_eq!(judge.verdict(SelfElected, &Credentials::default()), Follow);
     }
 
     #[test]
