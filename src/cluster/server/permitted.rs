@@ -221,6 +221,8 @@ impl Server {
                                 () = self.rights_changed(&token, &authorization, Duration::ZERO) => {}
                             }
                         }
+                        // After a missed rotation, the catalog has the new token a moment before this agent uses it.
+                        Err(_) if dns_token.is_in_rotation(&token) => drop(watcher.changed().await),
                         Err(error) => {
                             if error.kind().is_forbidden() && replace(&mut is_valid, false) {
                                 dns_token.warn_of_rejection(&error);
