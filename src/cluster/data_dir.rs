@@ -36,8 +36,10 @@ pub const FORMAT_FILE: &str = "format";
 const FORMAT_NEW: &str = "format.tmp";
 /// The file that a running agent locks.
 pub const LOCK_FILE: &str = "lock";
+/// The file that `lictor rejoin` leaves for the next start of the agent.
+pub const REJOIN_FILE: &str = "rejoin.json";
 /// Names of files that an unused directory may contain.
-const UNUSED_FILES: [&str; 4] = ["lost+found", LOCK_FILE, FORMAT_NEW, BACKUPS_DIRECTORY];
+const UNUSED_FILES: [&str; 5] = ["lost+found", LOCK_FILE, FORMAT_NEW, BACKUPS_DIRECTORY, REJOIN_FILE];
 
 impl DataDir {
     /// Locks the directory. Creates it and its format file if they are missing.

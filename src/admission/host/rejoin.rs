@@ -21,7 +21,7 @@ use super::{
 };
 use lictor_catalog::Text;
 use lictor_cluster::{
-    data_dir::{HTTPS_CERTIFICATE_FILE, INVITED_CERTIFICATE_FILE},
+    data_dir::{HTTPS_CERTIFICATE_FILE, INVITED_CERTIFICATE_FILE, REJOIN_FILE},
     followed_datacenter_id, set_followed_datacenter_id,
 };
 use lictor_io::{
@@ -30,9 +30,6 @@ use lictor_io::{
     net::Stream,
 };
 use lictor_rpc::{ConnectError, Connector, HostStatus, NoSecrets, SecretsConnection, SecretsRequest};
-
-/// Name of the file with an [`Order`] in the data directory.
-pub const ORDER_FILE: &str = "rejoin.json";
 
 /// The host that is to move.
 pub struct Mover<'a> {
@@ -63,6 +60,8 @@ pub enum RejoinError {
     Connection(#[from] ConnectError),
     #[error(transparent)]
     NoSecrets(#[from] NoSecrets),
+    #[error("it is in another datacenter than this host")]
+    OtherDatacenter,
 }
 
 impl Mover<'_> {
@@ -83,6 +82,8 @@ impl Mover<'_> {
         let mut status = HostStatus::from(connection.send(request.clone()).await);
         if status.removed_servers.is_none() {
             older::complete(&mut status, &request, connector, server).await;
+        } else if status.secrets.as_ref().is_ok_and(|offer| offer.datacenter_id.is_none()) {
+            return Err(RejoinError::OtherDatacenter);
         }
         Ok(self.order(server, status)?)
     }
@@ -124,7 +125,7 @@ impl Mover<'_> {
 
 /// Follows the order in a data directory, if it has one. After a failure, the next start tries again.
 pub(super) fn follow_order(data_dir: &Path) {
-    let order = read_json::<Order>(&data_dir.join(ORDER_FILE));
+    let order = read_json::<Order>(&data_dir.join(REJOIN_FILE));
     if let Err(error) = order.and_then(|order| order.map_or(Ok(()), |order| order.follow(data_dir))) {
         tracing::error!(error, "cannot move this host to the servers from `lictor rejoin`");
     }
@@ -153,7 +154,7 @@ impl Order {
         write_json(&data_dir.join(REMOVED_FILE), &self.removed_servers)?;
         write_json(&data_dir.join(SERVERS_FILE), &[self.server])?;
         tracing::info!(server = %self.server, "following the servers from `lictor rejoin`");
-        atomic_file::remove(&data_dir.join(ORDER_FILE))?;
+        atomic_file::remove(&data_dir.join(REJOIN_FILE))?;
         atomic_file::sync_directory(data_dir)
     }
 }

@@ -20,9 +20,9 @@ use crate::{
 };
 use lictor_admission::host::{
     HostKey, KEY_FILE, Stored,
-    rejoin::{Mover, ORDER_FILE, Order, RejoinError},
+    rejoin::{Mover, Order, RejoinError},
 };
-use lictor_cluster::join::JoinAddress;
+use lictor_cluster::{data_dir::REJOIN_FILE, join::JoinAddress};
 use lictor_config::{Config, load, parse_flags};
 use lictor_io::atomic_file::{self, with_path};
 use lictor_rpc::{ConnectError, Wait};
@@ -46,6 +46,9 @@ async fn run(flags: Rejoin) -> Result<(), String> {
     let has_unit = layout.data == Path::new(SYSTEM_DATA) && unit::has_systemd();
     let config = load_config(&layout)?;
     layout.data = config.data_dir.clone().unwrap_or(layout.data);
+    if config.server && *config.agent.mesh.primary_datacenter != *config.datacenter {
+        return Err("this server gets its secrets from the primary datacenter; run `lictor join -wan ADDRESS` instead. After a new ca.pem, first delete host-secrets.json in the data directory, and restart the agent".into());
+    }
 
     // Nothing changes before the server has accepted this host.
     let order = find_order(&layout, &config, &flags.address)
@@ -57,7 +60,7 @@ async fn run(flags: Rejoin) -> Result<(), String> {
             order.server.ip()
         ));
     }
-    let path = layout.data.join(ORDER_FILE);
+    let path = layout.data.join(REJOIN_FILE);
     let directory = fs::metadata(&layout.data).map_err(with_path(&layout.data))?;
     atomic_file::write_json(&path, &order)?;
     permissions::make_secret(&path, Some(User { id: directory.uid(), group: directory.gid() }))?;
@@ -72,6 +75,8 @@ async fn run(flags: Rejoin) -> Result<(), String> {
         return Ok(());
     }
     unit::restart().await?;
+    // The host may have another token now.
+    let agent = own_client(&layout, &config)?;
     health::wait_until_healthy(&agent, &layout, &config, Instant::now()).await?;
     report(format!(
         "{} follows the servers of {}, and is a healthy member.",
@@ -131,7 +136,7 @@ async fn ask(
             "it has another certificate authority. If it is your server, replace {} by that of the host on which `lictor rotate` or `lictor init -restore` ran",
             layout.file(AUTHORITY).display()
         ),
-        RejoinError::Connection(error) => error.to_string(),
+        RejoinError::Connection(_) | RejoinError::OtherDatacenter => error.to_string(),
         RejoinError::NoSecrets(error) => format!(
             "{error}. If `lictor hosts` lacks this host there, run `sudo lictor reset -local`, and invite it again"
         ),
