@@ -9,7 +9,7 @@
 //! ```
 
 pub(crate) mod search;
-mod trial;
+pub(crate) mod trial;
 
 use std::{collections::BTreeSet, net::SocketAddr};
 

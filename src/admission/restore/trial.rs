@@ -4,8 +4,8 @@ use super::SERVER_SERVICE;
 use lictor_catalog::{AclRow, AnyRecord, Catalog, Links, Mismatch, Row, SERF_HEALTH, Token, acl::Builtin};
 
 /// Returns the backup without its authorities and without any reason to contact another machine. `admin` becomes a management
-/// token. `own_node` is the name of the new server.
-pub fn isolate(backup: &Catalog, own_node: &str, admin: Token) -> Result<Catalog, Mismatch> {
+/// token.
+pub fn isolate(backup: &Catalog, admin: Token) -> Result<Catalog, Mismatch> {
     let admin = Token {
         description: "Management token of a trial restore".into(),
         links: Links { policies: vec![Builtin::GlobalManagement.id()], ..Links::default() },
@@ -13,11 +13,19 @@ pub fn isolate(backup: &Catalog, own_node: &str, admin: Token) -> Result<Catalog
         modified: backup.index(),
         ..admin
     };
-    let rows = backup.rows().filter_map(|row| isolate_row(row, own_node));
+    let rows = backup.rows().filter_map(isolate_row);
     Catalog::from_rows(rows.chain([Row::Acl(AclRow::Token(admin.into()))]).map(Ok))
 }
 
-fn isolate_row(mut row: Row, own_node: &str) -> Option<Row> {
+/// Adds the mesh authority of the new server to an isolated backup. A restore skips the config entries of a snapshot without one.
+pub(crate) fn with_mesh_of(isolated: &Catalog, current: &Catalog) -> Result<Catalog, Mismatch> {
+    let mesh = current
+        .rows()
+        .filter(|row| matches!(row, Row::Record(AnyRecord::CaRoots(_) | AnyRecord::CaState(_))));
+    Catalog::from_rows(isolated.rows().chain(mesh).map(Ok))
+}
+
+fn isolate_row(mut row: Row) -> Option<Row> {
     let services = match &mut row {
         // The new server creates its own authorities. Without a policy, it runs no external check.
         Row::DatacenterId(_)
@@ -33,8 +41,7 @@ fn isolate_row(mut row: Row, own_node: &str) -> Option<Row> {
         Row::Group { name, .. } if name.eq_ignore_ascii_case(SERVER_SERVICE) => return None,
         Row::Node(entry) => {
             // Without this check, a node keeps its health, and the leader does not remove it for lack of an agent.
-            let is_own = entry.node.name.eq_ignore_ascii_case(own_node);
-            entry.checks.retain(|check| is_own || *check.id != *SERF_HEALTH);
+            entry.checks.retain(|check| *check.id != *SERF_HEALTH);
             &mut entry.services
         }
         Row::MoreServices(services) => services,

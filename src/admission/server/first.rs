@@ -1,7 +1,12 @@
 //! Stores the authority and the token of the first server in a new datacenter. Afterwards, it keeps the gossip key in the
 //! catalog current.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    io::Read,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::{
     sync::mpsc,
@@ -11,6 +16,7 @@ use tokio_util::sync::DropGuard;
 
 use super::admit::{self, AnswerError};
 use crate::context::Context;
+use crate::restore::trial::with_mesh_of;
 use crate::seed::{SEED_FILE, SNAPSHOT_FILE, Seed};
 use lictor_catalog::{HostWrite, NewHost, Subscribe, Table, wait_until};
 use lictor_cluster::{Server, unix_nanos};
@@ -66,15 +72,7 @@ async fn create(context: &Context, server: &Server, seed: &Seed, data_dir: &Path
     if let Some(authority) = &seed.authority {
         server.raft().catalog().acl_reset_index().ok_or("there is no management token yet")?;
         if files[0].exists() && server.raft().catalog().agents_authority().is_none() {
-            let path = files[0].clone();
-            let read = spawn_blocking(move || {
-                plain_text::read(&path, u64::MAX - 1).map_err(atomic_file::with_path(&path))
-            });
-            let (sender, pieces) = mpsc::channel(1);
-            let _has_room = sender.try_send(read.await.map_err(|error| error.to_string())??.into());
-            drop(sender);
-            let bytes_max = context.settings.archive_bytes_max();
-            server.restore(pieces, bytes_max).await.map_err(|error| error.to_string())?;
+            restore(context, server, files[0].clone()).await?;
         }
         propose(server, HostWrite::CreateAuthority(authority.clone())).await?;
         let (identity, secret) = (context.cluster.identity(), context.cluster.tokens().own());
@@ -93,6 +91,29 @@ async fn create(context: &Context, server: &Server, seed: &Seed, data_dir: &Path
             .and_then(|()| atomic_file::sync_directory(&data_dir))
     };
     spawn_blocking(remove).await.map_err(|error| error.to_string())?
+}
+
+async fn restore(context: &Context, server: &Server, path: PathBuf) -> Result<(), String> {
+    let file =
+        spawn_blocking(move || plain_text::read(&path, u64::MAX - 1).map_err(atomic_file::with_path(&path)));
+    let (sender, pieces) = mpsc::channel(1);
+    let _has_room = sender.try_send(file.await.map_err(|error| error.to_string())??.into());
+    drop(sender);
+
+    let bytes_max = context.settings.archive_bytes_max();
+    let current = server.raft().catalog();
+    let awaits_mesh = context.cluster.is_mesh_enabled() && current.ca_state().is_none();
+    let read = move |archive: &mut dyn Read| {
+        let (head, backup) =
+            lictor_raft::read_archive(archive, bytes_max).map_err(|error| error.to_string())?;
+        // Only the snapshot of a trial lacks the authority of the agents.
+        match backup.agents_authority() {
+            Some(_) => Ok((head, backup)),
+            None if awaits_mesh => Err("the mesh has no authority yet".to_string()),
+            None => Ok((head, with_mesh_of(&backup, &current).map_err(|error| error.to_string())?)),
+        }
+    };
+    server.restore_with(pieces, Box::new(read)).await.map_err(|error| error.to_string())
 }
 
 async fn propose(server: &Server, write: HostWrite) -> Result<(), String> {

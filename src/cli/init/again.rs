@@ -105,7 +105,6 @@ pub fn ignored_flags(flags: &Init, config: &Config) -> Vec<&'static str> {
         ("-domain", is_other(&flags.domain, agent.reloadable.dns.domain.trim_end_matches('.'))),
         ("-no-https", flags.no_https && !agent.https_addrs.is_empty()),
         ("-restore", flags.restore.is_some()),
-        ("-trial", flags.trial),
         ("-from-consul", !flags.from_consul.is_empty()),
     ];
     all.into_iter().filter_map(|(flag, is_ignored)| is_ignored.then_some(flag)).collect()

@@ -50,12 +50,16 @@ impl Backup {
         })?;
 
         if flags.trial {
+            // The agent would replace the services of that node by its own.
+            if catalog.node(node).is_some() {
+                return Err(format!("-trial: the backup has a node {node}; choose another name with -node"));
+            }
             let secret = Secret(random::id().to_string().into());
             let created_at = clock::utc().timestamp_nanos_opt().unwrap_or(0).cast_unsigned();
             let admin =
                 Token { accessor: random::id(), secret: secret.clone(), created_at, ..Token::default() };
             let isolated =
-                isolate(&catalog, node, admin).map_err(|error| format!("{}: {error}", path.display()))?;
+                isolate(&catalog, admin).map_err(|error| format!("{}: {error}", path.display()))?;
             bytes.clear();
             write_archive(&mut bytes, &head, &isolated).map_err(|error| error.to_string())?;
             report(describe(&catalog));
@@ -97,6 +101,22 @@ pub fn take_over(data_dir: &Path) -> Result<bool, String> {
     let path = data_dir.join(TAKE_OVER_FILE);
     let is_new = !path.exists();
     atomic_file::write(&path, &[]).map(|()| is_new)
+}
+
+/// Checks that a drill and a real host are not confused. A drill ends with a reset, and a recovery must not be skipped.
+pub fn check_host(layout: &Layout, wants_trial: bool) -> Result<(), String> {
+    let is_trial = layout.host().map(|host| host.is_trial).or(layout.joined_by_agent().map(|_| false));
+    match (wants_trial, is_trial) {
+        (true, Some(false)) => {
+            Err("-trial: this host belongs to a datacenter; expected a spare machine. Nothing was changed"
+                .into())
+        }
+        (false, Some(true)) => Err(
+            "-restore: this host still has a trial; end it with `lictor reset -force`. Nothing was changed"
+                .into(),
+        ),
+        _ => Ok(()),
+    }
 }
 
 /// Checks that a trial would load no other configuration, which could name secondary DNS servers or an upload of production.

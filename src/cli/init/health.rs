@@ -70,10 +70,15 @@ async fn check_health(client: &Client, node: &str) -> Result<(), Obstacle> {
     if let Some(removal) = problems.iter().find(|problem| problem.code == Code::HostRemoved.row().name) {
         return Err(Obstacle::Removed(removal.text.clone()));
     }
-    // The next step connects the resolver, and the operator decides between two sets of servers.
-    let for_later =
-        [Code::ResolverDisconnected, Code::RecursorDead, Code::TwoSetsOfServers, Code::RestoreOnHold]
-            .map(|code| code.row().name);
+    // The next step connects the resolver, and the operator completes a restore.
+    let for_later = [
+        Code::ResolverDisconnected,
+        Code::RecursorDead,
+        Code::TwoSetsOfServers,
+        Code::RestoreOnHold,
+        Code::DatacenterNotJoined,
+    ]
+    .map(|code| code.row().name);
     let is_own_fault = |problem: &Problem| {
         problem.is_fault() && !for_later.contains(&&*problem.code) && !problem.concerns_other_servers(node)
     };

@@ -32,6 +32,9 @@ pub struct HostFile {
     /// Whether the host was set up with `-no-dns`. A repair then leaves the resolver alone, too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_dns: bool,
+    /// Whether the host was set up with `-trial`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_trial: bool,
     /// The package's `lictor.hcl`, if an agent has joined by itself while that file was unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub packaged_file: Option<PathBuf>,

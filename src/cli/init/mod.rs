@@ -94,6 +94,9 @@ async fn run(flags: &Init) -> Result<Summary, Failure> {
     let has_unit = is_system && unit::has_systemd();
     let connects_dns = is_system && !flags.no_dns;
     let mut setup = plan(flags).map_err(failed)?;
+    if flags.restore.is_some() {
+        backup::check_host(&setup.layout, flags.trial).map_err(failed)?;
+    }
     if let Some(joined) = setup.layout.joined_by_agent() {
         let config = again::check_joined_agent(&setup, &joined).await.context("Error")?;
         return Ok(Summary::new(config, false));
@@ -433,7 +436,7 @@ fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bo
         lines.push(format!("  {sudo}lictor invite -server -uses 2    # two further servers"));
         lines.push(format!("  {sudo}lictor invite -uses 50 -ttl 24h  # client agents"));
     }
-    if let Origin::First { is_recovery: false, backup: Some(_), .. } = &setup.origin {
+    if setup.is_trial() {
         lines.push("\nThis is an isolated copy, with its own authorities, gossip key and admin.token. All other tokens and all addresses in it are those of production, so protect it like the backup.".into());
         let flag = if is_system { String::new() } else { format!(" -dir={directory}") };
         lines.push(format!(

@@ -156,6 +156,8 @@ async fn run(mut flags: Reset) -> Result<(), String> {
     }
     if has_unit {
         unit::stop().await?;
+    } else if matches!(departure, Departure::Skipped(_)) && DataDir::open(&layout.data).is_err() {
+        print_error("Waiting for the data directory. If the agent still runs, stop it now.");
     }
     let data_dir = wait_for_stop(&layout.data).await?;
     match (&departure, &config) {

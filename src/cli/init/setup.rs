@@ -118,6 +118,11 @@ impl Setup {
         self.own.bind.or_else(|| self.consul.as_ref()?.bind())
     }
 
+    /// Returns whether this setup creates an isolated copy of a backup.
+    pub fn is_trial(&self) -> bool {
+        matches!(self.origin, Origin::First { is_recovery: false, backup: Some(_), .. })
+    }
+
     fn writes_admin_token(&self) -> bool {
         matches!(self.origin, Origin::First { is_recovery: false, .. })
     }
@@ -277,6 +282,7 @@ impl Setup {
             invitation: self.invitation(),
             http_addr: self.http_addr.clone(),
             no_dns: self.no_dns,
+            is_trial: self.is_trial(),
             packaged_file: self.packaged_file.clone(),
         };
         if !is_resumed {

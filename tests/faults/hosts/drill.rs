@@ -23,7 +23,7 @@ fn drill_fails_no_request_and_root_moves_a_host_between_two_sets() {
         let [spare] = &machines;
         let api = api(&oak);
         let snapshot = oak
-            .sh("lictor kv put colour blue >&2; lictor snapshot save /root/a >&2; base64 -w0 /root/a")
+            .sh("lictor kv put colour blue >/dev/null; lictor snapshot save /root/a >/dev/null; base64 -w0 /root/a")
             .success();
         spare
             .sh(&format!("{PACKAGE}; mkdir /backup; echo {snapshot} | base64 -d >/backup/lictor.snap"))

@@ -2,7 +2,7 @@
 
 use crate::{
     site::{Site, sleep},
-    support::{Finished, Folder, wait_for},
+    support::{Finished, Folder, run, wait_for},
 };
 
 scenarios![
@@ -56,6 +56,7 @@ fn restore_primary(is_snapshot_older: bool) {
         status.text()
     );
 
+    run(&mut elm.init(&["-take-over"])).success();
     others[0].run(&["force-leave", &admin, "-wan", "oak.dc1"]).success();
     for server in &others[..3] {
         server.run(&["join", &admin, "-wan", &elm.address.to_string()]).success();

@@ -16,7 +16,7 @@ use crate::{
 
 scenarios![
     trial_has_its_own_secrets_and_contacts_nothing_of_production,
-    trial_refuses_other_configuration,
+    trial_needs_a_spare_machine_without_other_configuration,
     restore_is_refused_beside_servers_that_have_moved,
     restore_waits_for_an_election_of_the_original,
     restored_server_on_hold_attracts_no_host_until_it_takes_over: 0..3,
@@ -123,6 +123,12 @@ fn trial_has_its_own_secrets_and_contacts_nothing_of_production() {
         .success();
     oak.administer("/v1/kv/colour", &json!(7));
     oak.create_session(&ash, &[]);
+    oak.run(&["intention", "create", "-token", &oak.token("admin"), "web", "db"]).success();
+    assert!(far.run(&["rejoin", &oak.address.to_string()]).stderr.contains("join -wan"));
+    // By then, the client agent knows the key of that server.
+    sleep(10);
+    let refused = ash.run(&["rejoin", &far.address.to_string()]);
+    assert!(refused.stderr.contains("another datacenter"), "{}", refused.text());
     let backup = Backup::of(&oak);
     backup.is_refused();
     let roots = mesh_roots(&oak);
@@ -138,7 +144,7 @@ fn trial_has_its_own_secrets_and_contacts_nothing_of_production() {
     assert!(database.connections() > 0, "production has run the check");
     listeners.push(database);
 
-    let mut trial = spare();
+    let mut trial = Site::new("elm");
     let flags = ["-restore", &backup.path, "-trial"];
     let printed = run(&mut trial.init(&flags)).success();
     assert!(printed.contains("Keys      1") && printed.contains("those of production"), "{printed}");
@@ -146,6 +152,8 @@ fn trial_has_its_own_secrets_and_contacts_nothing_of_production() {
     sleep(200);
     assert_eq!(listeners.into_iter().map(|listener| listener.connections()).sum::<usize>(), 0);
     assert_eq!(trial.run(&["kv", "get", "colour"]).success(), "7\n");
+    assert!(trial.run(&["intention", "list", "-token", &trial.token("admin")]).success().contains("web"));
+    assert!(run(&mut trial.init(&flags[..2])).stderr.contains("still has a trial"));
     assert!(trial.resolve(WEB).contains(&ash.address.to_string()));
     trial.wait_for_name("consul.service.consul.", &[&trial]);
     for file in ["keys/ca.pem", "keys/admin.token", "data/datacenter.json", "data/serf/local.keyring"] {
@@ -159,7 +167,6 @@ fn trial_has_its_own_secrets_and_contacts_nothing_of_production() {
         |roots: &str| serde_json::from_str::<serde_json::Value>(roots).unwrap()["ActiveRootID"].to_string();
     assert!(!mesh_roots(&trial).contains(&root_id(&roots)));
     assert!(!ash.run(&["join", &trial.address.to_string()]).is_success());
-    println!("{}", trial.run(&["status"]).text());
 
     links().heal();
     hosts.iter_mut().chain([&mut oak]).for_each(Site::restart);
@@ -169,8 +176,12 @@ fn trial_has_its_own_secrets_and_contacts_nothing_of_production() {
     oak.wait_for_name(WEB, &[&oak, &ash, &hosts[0]]);
 }
 
-fn trial_refuses_other_configuration() {
-    let backup = Backup::of(&Site::joined("oak", &[]));
+fn trial_needs_a_spare_machine_without_other_configuration() {
+    let oak = Site::joined("oak", &[]);
+    let backup = Backup::of(&oak);
+    let refused = run(&mut oak.init(&["-restore", &backup.path, "-trial"]));
+    assert!(!refused.is_success() && refused.stderr.contains("spare machine"), "{}", refused.text());
+    assert!(run(&mut Site::new("oak").init(&["-restore", &backup.path, "-trial"])).stderr.contains("-node"));
     let trial = Site::new("elm");
     trial.folder.write("transfers.hcl", "");
     let refused = run(&mut trial.init(&["-restore", &backup.path, "-trial"]));
@@ -200,7 +211,7 @@ fn restore_waits_for_an_election_of_the_original() {
 
 /// A firewall hides production's server from the restored one at first, so the hosts have been called.
 fn restored_server_on_hold_attracts_no_host_until_it_takes_over() {
-    let Production { mut oak, ash, fir, backup } = Production::start();
+    let Production { mut oak, ash, mut fir, backup } = Production::start();
     let elm = spare();
     links().cut_off(elm.address, &[oak.address]);
     let mut elm = backup.restore(elm, &[]);
@@ -212,6 +223,9 @@ fn restored_server_on_hold_attracts_no_host_until_it_takes_over() {
 
     oak.agent = None;
     elm.restart();
+    // Without its data, this host would follow any server that calls it.
+    fir.empty_data();
+    fir.restart();
     reboot(&mut oak);
     [&ash, &fir].iter().for_each(|host| backup.assert_follows(host, &oak));
 
@@ -326,6 +340,11 @@ fn rejoin_changes_nothing_unless_the_server_accepts_the_host() {
     rejoin(&mut ash, &oak);
     watch_name(&[&oak], WEB, &[&oak, &ash], 20);
     assert!(oak.has_session(&session));
+
+    ash.empty_data();
+    fs::create_dir(ash.folder.join("data")).unwrap();
+    rejoin(&mut ash, &oak);
+    backup.assert_follows(&ash, &oak);
 }
 
 fn invitation_falls_back_to_its_addresses_if_its_name_has_a_dead_server() {
