@@ -49,7 +49,7 @@ pub enum Doubt {
     OtherDatacenter,
     NotMember,
     Overruled,
-    /// A server that this host has only heard of has not proved itself.
+    /// The address came from a call or a neighbour, and no TLS handshake with it has succeeded.
     Stranger,
     /// Root has moved this host away from that set of servers.
     Abandoned,

@@ -106,7 +106,7 @@ impl Mover<'_> {
             stored.abandoned.ids.extend(former_id);
             stored.abandoned.addresses.extend(&self.joins);
         }
-        // A server without an ID may be in any set, and names it after its upgrade.
+        // Clear the list for a server before 0.4.0, because its unknown datacenter ID may be in it.
         stored.abandoned.ids.retain(|id| offer.datacenter_id.is_some_and(|chosen| chosen != *id));
         stored.abandoned.addresses.remove(&server.ip());
         if offer.secrets.rotation.number > 0 {
@@ -139,7 +139,7 @@ impl Order {
             result => result.map_err(with_path(data_dir)),
         };
         if self.changes_set {
-            // A server keeps its log only if it may still belong to the same set.
+            // Keep the Raft log if the named server has sent no ID, because it may be in the same set.
             if self.datacenter_id.is_some() {
                 let aside = format!("raft.abandoned-{}", clock::utc().format("%Y%m%d-%H%M%S"));
                 unless_missing(fs::rename(data_dir.join("raft"), data_dir.join(aside)))?;

@@ -48,7 +48,7 @@ pub struct Stored {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Abandoned {
-    /// Their datacenter IDs.
+    /// The datacenter IDs whose secrets this host refuses.
     pub ids: BTreeSet<Uuid>,
     /// The entries of `retry_join` that the agent skips, because both sets may have the same gossip key.
     pub addresses: BTreeSet<IpAddr>,

@@ -32,7 +32,7 @@ pub struct Search {
     pub server_port: Option<u16>,
 }
 
-/// What a server with the authority has proved.
+/// The leader that a server with a valid certificate reaches.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Leader {
     Missing,
@@ -126,7 +126,7 @@ impl Search {
         {
             return Ok((server, Leader::Of(id)));
         }
-        // In 0.3.0, too, only a leader answers this.
+        // 0.3.0 does not know `Identify`. Any response to this request shows that it has a leader.
         let response =
             send(HostAction::DescribeInvitation { token: Secret::default(), id: Uuid::nil() }).await;
         Ok((server, if response.is_ok() { Leader::Older } else { Leader::Missing }))

@@ -35,7 +35,7 @@ struct Watch {
     keeper: Arc<Keeper>,
     raft: Raft,
     data_dir: PathBuf,
-    /// Empty unless this server was restored.
+    /// The servers that wrote the backup of this one. Empty unless this server was restored.
     original: Original,
     /// The servers of other sets that had a leader in the last round.
     rivals: BTreeMap<SocketAddr, Leader>,
@@ -95,7 +95,7 @@ impl Watch {
         }
     }
 
-    /// Returns `None` if there is nothing to ask, or if this server may not know its own set.
+    /// Returns the servers of other sets that have a leader. `None` if there is no address to ask, or no own leader.
     async fn find_rivals(&self) -> Option<BTreeMap<SocketAddr, Leader>> {
         let Watch { context, keeper, raft, .. } = self;
         let mut servers = BTreeSet::from_iter(std::mem::take(&mut *lock(&keeper.rivals)));

@@ -66,7 +66,7 @@ pub async fn follow_replica(
     loop {
         let (now, replica) = (Instant::now(), *state.borrow_and_update());
         let (catalog_state, until) = replica_state(&replica, &settings.load(), now);
-        // An outage ends only once the replica has the failures that forwarded responses have already left out.
+        // After an outage, the replica counts as current only once the new leader has written which hosts failed.
         let is_early = replica.lacks_failures && catalog_state == CatalogState::Current;
         if freshness.of_catalog() != catalog_state && !is_early {
             freshness.set(catalog_state);

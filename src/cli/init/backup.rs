@@ -103,7 +103,7 @@ pub fn take_over(data_dir: &Path) -> Result<bool, String> {
     atomic_file::write(&path, &[]).map(|()| is_new)
 }
 
-/// Checks that a drill and a real host are not confused. A drill ends with a reset, and a recovery must not be skipped.
+/// Refuses `-trial` on a host of a real datacenter, and a real restore on a host that still has a trial.
 pub fn check_host(layout: &Layout, wants_trial: bool) -> Result<(), String> {
     let is_trial = layout.host().map(|host| host.is_trial).or(layout.joined_by_agent().map(|_| false));
     match (wants_trial, is_trial) {

@@ -43,7 +43,7 @@ pub enum Origin {
         domain: String,
         /// Whether the snapshot replaces lost servers, whose `admin.token` stays valid.
         is_recovery: bool,
-        /// It is read only on a new host.
+        /// The snapshot from `-restore`. `None` on a host that is already set up.
         backup: Option<Box<Backup>>,
     },
     Invited(InvitationLine),

@@ -11,7 +11,7 @@ use lictor_gossip::{Member, Status};
 const CONTACT_WAIT: Duration = Duration::from_secs(3);
 
 impl Server {
-    /// Judges the first other servers that this process meets. Never returns.
+    /// Pauses requests if this is the only voter, and the first servers that it meets are not its peers. Never returns.
     pub(super) async fn watch_first_contact(self: Arc<Self>) {
         let mut members = self.members.clone();
         let view = ServerView::new(members.clone());

@@ -1,6 +1,6 @@
 //! Puts the failover of a name before its last resort, on an agent that sees more than half of the members.
 //!
-//! Such an agent first answers without the last resort. Only if no source has an instance, it answers again with it.
+//! Such an agent first answers without the last resort. If no source has an instance, it answers again with the last resort.
 
 use std::mem;
 
