@@ -1,6 +1,6 @@
 //! Tests of script and OS service probes.
 
-use std::{fs, os::unix::fs::PermissionsExt, sync::Arc};
+use std::{fs, sync::Arc};
 
 use nix::{
     sys::signal::{Signal, kill},
@@ -93,9 +93,11 @@ struct Systemctl(tempfile::TempDir);
 impl Systemctl {
     fn new(program: &str) -> Systemctl {
         let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("systemctl");
-        fs::write(&path, format!("#!/bin/sh\n{program}\n")).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        fs::write(folder.path().join("text"), format!("#!/bin/sh\n{program}\n")).unwrap();
+        // Another process writes the program. The child of a parallel test could inherit this one's open file, and Linux runs no
+        // file that is open for writing.
+        let mut install = std::process::Command::new("install");
+        assert!(install.args(["text", "systemctl"]).current_dir(&folder).status().unwrap().success());
         Systemctl(folder)
     }
 
