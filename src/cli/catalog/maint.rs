@@ -71,6 +71,12 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn maint(client: Client, arguments: Maint) -> Outcome {
     let Maint { enable, disable, reason, service, wait, timeout, shutdown, host } = arguments;
+    // An unset variable in a script must not select the whole node.
+    if service.as_deref() == Some("") && (enable || disable) {
+        return Err(Failure::new(
+            "-service is empty; give the ID of a service, or leave the flag out for the whole node",
+        ));
+    }
     if host.is_external()? {
         if enable == disable || wait || shutdown || timeout.is_some() {
             return Err(Failure::new("-external requires either -enable or -disable, and cannot wait"));
