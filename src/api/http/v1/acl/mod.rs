@@ -39,8 +39,9 @@ use crate::http::{
         Route,
     },
 };
+use lictor_admission::server::removal::revoked_token;
 use lictor_catalog::{
-    AclRefusal, Authorization, Refusal, Table,
+    AclRefusal, Authorization, Command, Refusal, Table,
     acl::{Operation, Resource, Right},
 };
 use lictor_cluster::Repeat;
@@ -166,9 +167,25 @@ async fn handle(call: Call, target: Target) -> Outcome {
     if target.kind() == Kind::Token && !has_tokens(&call) {
         return Err(HttpError::failed("Local tokens are disabled"));
     }
+    let warning = removal_warning(&call, &Command::Acl(change.write.clone())).unwrap_or_default();
     let answer = write(&call, change.write.clone()).await?;
     let has_secrets = target.kind() == Kind::Token && call.method != Method::DELETE;
-    Ok(change.reply(call.catalog().unfiltered(), answer)?.with_secrets(has_secrets))
+    Ok(change.reply(call.catalog().unfiltered(), answer)?.with_secrets(has_secrets).with_warning(&warning))
+}
+
+/// Says what has happened and how to recover, if a command removes a host by deleting its token.
+fn removal_warning(call: &Call, command: &Command) -> Option<String> {
+    let view = call.catalog();
+    let (_, host) = revoked_token(view.unfiltered(), command).filter(|(_, host)| !host.is_for_replication)?;
+    let node = &host.node;
+    let datacenter = &host.datacenter;
+    let (reset_flags, invite_flags) =
+        if host.is_server { (" -local -force", " -server") } else { (" -local", "") };
+    Some(format!(
+        "this was the token of the host {node} in {datacenter}, so that host is now removed, and its services leave DNS. \
+         No restore undoes this. To bring it back, run `sudo lictor reset{reset_flags}` on {node}, and then \
+         the command that `sudo lictor invite -datacenter={datacenter}{invite_flags}` prints on the first server."
+    ))
 }
 
 /// Returns the token of the request. This needs no right.
