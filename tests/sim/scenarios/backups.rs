@@ -204,6 +204,9 @@ fn each_server_makes_backups_while_it_has_a_leader() {
     let count = |host: &Host| numbers(&host.data.join("backups")).len();
     hosts.iter_mut().for_each(start);
     hosts[0].wait_for_voters(&["ash", "elm", "oak"]);
+    // A follower gets the first token a moment after the leader.
+    hosts[0].wait_for_write("a");
+    hosts.iter().for_each(|host| host.wait_for_keys(&["a".into()]));
     hosts.iter().for_each(|host| drop(wait_for_further(host, 1)));
     let first = leader(&hosts, &hosts[0]);
     let [second, third] = [(first + 1) % 3, (first + 2) % 3];
