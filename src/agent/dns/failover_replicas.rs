@@ -3,33 +3,31 @@
 //! A client agent reaches other datacenters only through its servers. Without a replica, it could not fail over after the
 //! only server has died. With several servers, replicas start on demand, because such a datacenter can have many hosts.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
 use lictor_catalog::{Catalog, Text};
 use lictor_cluster::Cluster;
 use lictor_dns::Published;
 use lictor_gossip::Status;
-use lictor_io::clock::next_round;
-
-/// Interval at which the failover rules are read.
-const INTERVAL: Duration = Duration::from_secs(10);
+use lictor_io::{driver::Driver, pace::SLOW};
 
 /// Counts queries for these datacenters, so that their replicas start and stay. Never returns.
 pub async fn keep(cluster: Arc<Cluster>, published: Published) {
-    loop {
-        next_round(INTERVAL).await;
+    let driver = Driver::new(cluster.supervisor(), "keeping the replicas for failovers").every(SLOW);
+    let count_queries = async move || {
         let others = cluster.known_datacenters().by_distance();
         if others.is_empty() || !has_single_server(&cluster) {
-            continue;
+            return;
         }
-        let Some(catalog) = published.catalog.load_full() else { continue };
+        let Some(catalog) = published.catalog.load_full() else { return };
         let names = Vec::from_iter(others.iter().map(|other| other.name().clone()));
         let mut needed = datacenters_of_failovers(&catalog, &names);
         needed.extend(published.settings.load().failover.iter().map(|name| Text::from(name.to_lowercase())));
         for other in others.iter().filter(|other| needed.contains(other.name())) {
             other.queries().add(1);
         }
-    }
+    };
+    driver.run(count_queries).await
 }
 
 fn has_single_server(cluster: &Cluster) -> bool {
