@@ -2,10 +2,12 @@
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
+use uuid::Uuid;
+
 use crate::host::Keeper;
 use lictor_catalog::{Rotation, Secret, Text, fold_key};
 use lictor_cluster::{Cluster, DatacenterError};
-use lictor_gossip::{Members, Operation, Pool, PoolEnded};
+use lictor_gossip::{DATACENTER_ID, Member, Members, Operation, Pool, PoolEnded, Status};
 use lictor_io::{driver::Driver, net::tls::Tls};
 use lictor_rpc as rpc;
 
@@ -96,6 +98,22 @@ impl Context {
     /// Returns the servers of all datacenters. A client agent knows none.
     pub(crate) fn wan_members(&self) -> Members {
         self.wan_pool.as_ref().map(|pool| pool.members().borrow().clone()).unwrap_or_default()
+    }
+
+    /// Returns the servers of the primary datacenter that are alive in the pool of all datacenters.
+    pub(crate) fn primary_servers(&self) -> Vec<Arc<Member>> {
+        let primary = self.cluster.token_resolver().primary_datacenter();
+        let members = self.wan_members();
+        members
+            .values()
+            .filter(|server| server.status == Status::Alive && server.tag("dc") == Some(primary))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the datacenter ID of [`Context::primary_servers`].
+    pub(crate) fn primary_id(&self) -> Option<Uuid> {
+        self.primary_servers().iter().find_map(|server| server.tag(DATACENTER_ID)?.parse().ok())
     }
 
     /// Returns the key with which this agent encrypts gossip. It is empty if there is none.

@@ -101,7 +101,11 @@ async fn answer(
             lictor_rpc::serve_secrets(stream, tls, answer).await?;
         }
         (CALL, _) if kind == Kind::Lan || !context.is_in_primary() => {
-            keeper.hear_of(((from, stream.read_u16().await?).into(), kind));
+            let server = (from, stream.read_u16().await?).into();
+            keeper.hear_of((server, kind));
+            if kind == Kind::Wan {
+                keeper.hear_of_rival(server);
+            }
         }
         (WHERE, _) => {
             let nonce = random::id();

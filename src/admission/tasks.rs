@@ -17,9 +17,9 @@ use crate::{
         accepted::{follow_hosts, follow_keys, follow_roots},
         ephemeral, first,
         lead::lead,
-        missing_datacenters,
+        missed_rotation, missing_datacenters,
         missing_hosts::call_missing,
-        removed_servers, rivals,
+        primary_rivals, removed_servers, rivals,
     },
 };
 use lictor_gossip::Kind;
@@ -71,6 +71,8 @@ pub fn start(
     if let Some(keeper) = &context.keeper {
         spawn_until(tasks, stop, lead(context.clone(), keeper.clone(), server.clone()));
         spawn_until(tasks, stop, rivals::watch(context.clone(), keeper.clone(), server.raft().clone()));
+        spawn_until(tasks, stop, primary_rivals::watch(context.clone(), keeper.clone()));
+        spawn_until(tasks, stop, missed_rotation::report(context.clone(), server.raft().clone()));
         spawn_until(tasks, stop, call_missing(context.clone(), server.raft().clone()));
         spawn_until(tasks, stop, follow_keys(context.clone(), keeper.clone(), server.raft().clone()));
     }

@@ -110,11 +110,9 @@ impl Agent {
         let (identity, seed) = read_seed(identity, &mut settings, state_dir)?;
         let keeper = Keeper::open(&identity, &resources.tls, state_dir)?;
         if let Some(keeper) = &keeper {
-            settings
-                .pool
-                .joining
-                .addresses
-                .retain(|join| !join.ip().is_some_and(|ip| keeper.has_abandoned(ip)));
+            for pool in [&mut settings.pool, &mut settings.wan_pool] {
+                pool.joining.addresses.retain(|join| !join.ip().is_some_and(|ip| keeper.has_abandoned(ip)));
+            }
         }
         let (membership, pool_task) =
             membership::start(identity.clone(), &settings, state_dir, keeper.as_deref(), stop.clone())?;

@@ -19,7 +19,7 @@ use super::{
     rpc::{audit::AuditedHandler, handler::RpcHandler},
     shared::Shared,
 };
-use lictor_admission::{Admissions, SEED_FILE, SNAPSHOT_FILE};
+use lictor_admission::{Admissions, SEED_FILE, SNAPSHOT_FILE, restore::ORIGINAL_FILE};
 use lictor_api::{audit::Prepared, grpc::GrpcServer, http};
 use lictor_cluster::{Identity, problems};
 use lictor_config::agent::PoolSettings;
@@ -181,7 +181,9 @@ impl Shared {
         let (backups, cluster) = (self.settings.backups.clone(), self.cluster.clone());
         tasks.spawn_boxed(backup::run_uploads(backups.clone(), cluster.supervisor().clone(), stop.clone()));
         let seed_file = self.data_dir.as_ref().map(|folder| folder.join(SEED_FILE));
-        let is_restoring = self.data_dir.as_ref().is_some_and(|folder| folder.join(SNAPSHOT_FILE).exists());
+        let has_file = |name| self.data_dir.as_ref().is_some_and(|folder| folder.join(name).exists());
+        // A trial has no original, and must not upload its backups.
+        let is_restoring = has_file(SNAPSHOT_FILE) && has_file(ORIGINAL_FILE);
         if is_restoring
             && backups.settings.borrow().as_ref().is_some_and(|settings| settings.upload.is_none())
         {

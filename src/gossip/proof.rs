@@ -23,6 +23,12 @@ pub trait Prover: Send + Sync {
     /// Returns whether the member with this name and these tags has signed a message. `proof` is its
     /// [credential](Control::credential), followed by the signature.
     fn verify(&self, name: &str, tags: &Tags, message: &[u8], proof: &[u8]) -> bool;
+
+    /// Returns whether an operator has moved this host away from the set of servers to which a server with these tags belongs.
+    #[doc(hidden)]
+    fn has_abandoned(&self, _tags: &Tags) -> bool {
+        false
+    }
 }
 
 /// Makes a pool follow the servers: it proves its own record, takes no change of keys from other members, and shows them no key.

@@ -110,6 +110,9 @@ pub struct HostSecrets {
     pub agent: Option<HostAgent>,
     /// Whether the servers remove the host once it is gone. Those before 0.3.0 do not say it.
     pub is_ephemeral: Option<bool>,
+    /// The ID of the primary datacenter that has issued these secrets. Since 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub primary_id: Option<Uuid>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -121,6 +124,8 @@ pub struct SecretsResponse {
     pub member: Option<SocketAddr>,
     /// How far that server has changed to these keys in that pool.
     pub step: KeyStep,
+    /// The name of that server's datacenter. Since 0.4.0.
+    pub datacenter: Option<Text>,
     /// The ID of that server's datacenter, if the host is in the same one. Since 0.4.0.
     pub datacenter_id: Option<Uuid>,
     /// Whether these servers were restored, have seen the original ones, and have not been ordered to take over. Since 0.4.0.

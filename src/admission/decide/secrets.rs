@@ -88,6 +88,7 @@ pub(crate) fn secrets_of(
         rotation: authority.shared.rotation.clone(),
         server_keys: catalog.invited_servers().filter_map(key_id).collect(),
         client_keys: if host.is_server { clients.filter_map(key_id).collect() } else { BTreeSet::new() },
+        primary_id: catalog.datacenter_id(),
         ..HostSecrets::default()
     };
     for_host(catalog, &of_server, token, host)
@@ -117,6 +118,7 @@ pub(crate) fn for_host(
         client_keys: if host.is_server { of_server.client_keys.clone() } else { BTreeSet::new() },
         agent: host.agent.clone(),
         is_ephemeral: Some(host.is_ephemeral),
+        primary_id: of_server.primary_id,
     }
 }
 
@@ -196,6 +198,20 @@ pub(crate) fn needs_new_key(catalog: &Catalog, shared: &SharedSecrets) -> bool {
     shared.are_managed()
         && (shared.key_change == KeyChange::Daily && is_name_reused()
             || of_servers.any(|token| token.created > announced))
+}
+
+/// Returns whether a restored server has the name and the gossip key of its original, and another datacenter exists. Its servers
+/// could then connect the two, and gossip would stop the restored one.
+pub(crate) fn shares_name_and_key(catalog: &Catalog, shared: &SharedSecrets, now: u64) -> bool {
+    // With a clock that is behind, each change of the key would demand another one.
+    let is_newer_than_key =
+        |token: &Token| shared.key_changed_at < token.created_at && token.created_at <= now;
+    shared.are_managed()
+        && catalog.displaced_hosts().any(|(host, token)| {
+            host.is_server
+                && is_newer_than_key(token)
+                && catalog.invited_servers().any(|other| other.datacenter != host.datacenter)
+        })
 }
 
 /// Returns what the leader of the primary datacenter writes next. It has completed the last change of keys itself.

@@ -142,9 +142,10 @@ impl Answer {
         let SecretsResponse { secrets, is_from_leader, .. } = offer;
         let has_new_authority =
             |own| authorities(secrets).any(|new| authorities(own).all(|known| known != new));
+        let is_abandoned = |id: Option<Uuid>| id.is_some_and(|id| stored.abandoned.ids.contains(&id));
         match stored.fetched() {
             _ if self.server.is_overruled => Err(Doubt::Overruled),
-            _ if offer.datacenter_id.is_some_and(|id| stored.abandoned.ids.contains(&id)) => {
+            _ if is_abandoned(offer.datacenter_id) || is_abandoned(secrets.primary_id) => {
                 Err(Doubt::Abandoned)
             }
             _ if offer.is_on_hold && self.server.is_foreign => Err(Doubt::OnHold),

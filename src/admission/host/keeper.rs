@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -50,8 +50,11 @@ pub struct Keeper {
     pub(crate) displaced: DisplacedKeys,
     /// The addresses at which servers have last called, or that members have named. The newest comes last.
     pub(super) heard: Mutex<Vec<(SocketAddr, Kind)>>,
-    /// The addresses from which servers have asked this leader for its datacenter ID. The newest comes first.
+    /// The addresses from which servers have asked this leader for its datacenter ID, or have called this server of a
+    /// secondary datacenter. The newest comes first.
     pub(crate) rivals: Mutex<Vec<SocketAddr>>,
+    /// Whether this server of the primary datacenter sees another set with a leader.
+    pub(crate) sees_rival: AtomicBool,
     /// The last version of the secrets that each client agent has reported to this server as completed.
     pub(crate) completed: Mutex<BTreeMap<Key, u64>>,
     pub(crate) patience: Mutex<Patience>,
@@ -121,6 +124,7 @@ impl Keeper {
             displaced: Arc::default(),
             heard: Mutex::default(),
             rivals: Mutex::default(),
+            sees_rival: AtomicBool::default(),
             completed: Mutex::default(),
             patience: Mutex::default(),
             hints: watch::Sender::default(),
@@ -167,6 +171,7 @@ impl Keeper {
             kind,
             authorities,
             displaced: self.displaced.clone(),
+            abandoned: stored.abandoned.ids.clone(),
         });
         Some(Control { prover, credential: secrets.credential.clone(), is_required: stored.requires_proofs })
     }

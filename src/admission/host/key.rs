@@ -2,14 +2,14 @@
 //!
 //! A credential is the authority's signature of the host's name, role and public key. It is much smaller than a certificate.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use rcgen::{PublicKeyData, SigningKey};
 use uuid::Uuid;
 
 use lictor_catalog::{AgentsAuthority, HostAgent, HostIdentity};
 use lictor_cluster::pki::{AuthorityKey, KeyAndRequest, first_certificate, key_pem, new_key, request_pem};
-use lictor_gossip::{Kind, Prover, Tags};
+use lictor_gossip::{DATACENTER_ID, Kind, Prover, Tags};
 use lictor_io::net::tls::{certificate_key, host_key_id, is_signed_by};
 
 /// Name of the file with the key. It is next to `ca_file`, or else in the data directory.
@@ -21,7 +21,7 @@ pub struct HostKey {
 }
 
 /// The keys of removed hosts whose names other hosts have taken. Only servers know them.
-pub(super) type DisplacedKeys = Arc<std::sync::Mutex<std::collections::BTreeSet<Uuid>>>;
+pub(super) type DisplacedKeys = Arc<std::sync::Mutex<BTreeSet<Uuid>>>;
 
 /// Signs for this host in one pool, and verifies other members.
 pub(super) struct HostProver {
@@ -30,6 +30,8 @@ pub(super) struct HostProver {
     /// The public keys of the trusted authorities.
     pub authorities: Vec<Vec<u8>>,
     pub displaced: DisplacedKeys,
+    /// The datacenter IDs from which `lictor rejoin` has moved this host away.
+    pub abandoned: BTreeSet<Uuid>,
 }
 
 /// Size of a public key of P-256.
@@ -81,6 +83,12 @@ impl HostKey {
 impl Prover for HostProver {
     fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
         self.key.sign(message).ok().map(pad)
+    }
+
+    fn has_abandoned(&self, tags: &Tags) -> bool {
+        tags.get(DATACENTER_ID)
+            .and_then(|id| id.parse::<Uuid>().ok())
+            .is_some_and(|id| self.abandoned.contains(&id))
     }
 
     fn verify(&self, name: &str, tags: &Tags, message: &[u8], proof: &[u8]) -> bool {
@@ -157,6 +165,7 @@ mod tests {
         let [key, stranger] = [(); 2].map(|()| Arc::new(HostKey::create().unwrap()));
         let host = HostIdentity { datacenter: "dc1".into(), node: "Ash".into(), ..HostIdentity::default() };
         let prover = |key: &Arc<HostKey>, kind| HostProver {
+            abandoned: BTreeSet::new(),
             displaced: Arc::default(),
             key: key.clone(),
             kind,
@@ -193,6 +202,7 @@ mod tests {
         let key = Arc::new(HostKey::create().unwrap());
         let host = HostIdentity { datacenter: "dc1".into(), node: "ash".into(), ..HostIdentity::default() };
         let prover = HostProver {
+            abandoned: BTreeSet::new(),
             displaced: Arc::default(),
             key: key.clone(),
             kind: Kind::Lan,

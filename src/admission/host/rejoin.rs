@@ -2,6 +2,8 @@
 //!
 //! `lictor rejoin` fetches the secrets from one of them, and leaves an [`Order`] in the data directory. The agent follows it at
 //! its next start. Nothing else makes a host forget that a server was removed.
+//!
+//! A server of a secondary datacenter follows two sets: its own, and the primary one. Root may name a server of either.
 
 use std::{
     collections::BTreeSet,
@@ -29,7 +31,9 @@ use lictor_io::{
     clock,
     net::Stream,
 };
-use lictor_rpc::{ConnectError, Connector, HostStatus, NoSecrets, SecretsConnection, SecretsRequest};
+use lictor_rpc::{
+    ConnectError, Connector, HostStatus, NoSecrets, SecretsConnection, SecretsRequest, SecretsResponse,
+};
 
 /// The host that is to move.
 pub struct Mover<'a> {
@@ -40,14 +44,29 @@ pub struct Mover<'a> {
     pub data_dir: &'a Path,
     /// The IP addresses in `retry_join`.
     pub joins: Vec<IpAddr>,
+    /// `None` unless the host is a server of a secondary datacenter.
+    pub primary: Option<Primary>,
+}
+
+/// What a server of a secondary datacenter has configured about the primary one.
+pub struct Primary {
+    pub name: Text,
+    /// The IP addresses in `retry_join_wan`.
+    pub joins: Vec<IpAddr>,
+    /// The port for the gossip between datacenters.
+    pub gossip_port: Option<u16>,
 }
 
 /// The state with which the agent starts next.
 #[derive(Serialize, Deserialize)]
 pub struct Order {
     pub server: SocketAddr,
-    /// Whether that server belongs to another set than the one that the host follows.
+    /// Whether that server belongs to another set of this datacenter than the one that the host follows.
     pub changes_set: bool,
+    /// Whether the host is a server of a secondary datacenter, and root has named a server of the primary one.
+    names_primary: bool,
+    /// Whether such a host gets another set of primary servers.
+    changes_primary: bool,
     datacenter_id: Option<Uuid>,
     removed_servers: BTreeSet<Uuid>,
     stored: Stored,
@@ -67,9 +86,14 @@ pub enum RejoinError {
 impl Mover<'_> {
     /// Fetches the secrets from a server that `connector` trusts, or whose key the host knows. The caller sets the time limit.
     pub async fn ask(&self, connector: &Connector, server: SocketAddr) -> Result<Order, RejoinError> {
-        let stream = Stream::connect(server).await.map_err(ConnectError::Tcp)?;
-        let connection =
-            SecretsConnection::over(stream, connector, server, self.stored.server_keys().clone()).await?;
+        let mut connector = connector.clone();
+        let mut connection = self.connect(&connector, server).await;
+        // The certificate of a server has the name of its datacenter.
+        if let (Err(ConnectError::Tls(_)), Some(primary)) = (&connection, &self.primary) {
+            connector.tls = connector.tls.map(|tls| tls.of_datacenter(&primary.name));
+            connection = self.connect(&connector, server).await;
+        }
+        let connection = connection?;
         let request = SecretsRequest {
             datacenter: self.datacenter.clone(),
             node: self.node.clone(),
@@ -81,22 +105,37 @@ impl Mover<'_> {
         };
         let mut status = HostStatus::from(connection.send(request.clone()).await);
         if status.removed_servers.is_none() {
-            older::complete(&mut status, &request, connector, server).await;
-        } else if status.secrets.as_ref().is_ok_and(|offer| offer.datacenter_id.is_none()) {
-            return Err(RejoinError::OtherDatacenter);
+            older::complete(&mut status, &request, &connector, server).await;
         }
-        Ok(self.order(server, status)?)
+        self.order(server, status)
     }
 
-    fn order(&self, server: SocketAddr, status: HostStatus) -> Result<Order, NoSecrets> {
+    async fn connect(
+        &self,
+        connector: &Connector,
+        server: SocketAddr,
+    ) -> Result<SecretsConnection, ConnectError> {
+        let stream = Stream::connect(server).await?;
+        SecretsConnection::over(stream, connector, server, self.stored.server_keys().clone()).await
+    }
+
+    fn order(&self, server: SocketAddr, status: HostStatus) -> Result<Order, RejoinError> {
         let offer = status.secrets?;
+        let names_primary = self.primary.as_ref().is_some_and(|primary| primary.has_sent(&offer));
+        if !names_primary && offer.datacenter.as_ref().is_some_and(|name| *name != self.datacenter) {
+            return Err(RejoinError::OtherDatacenter);
+        }
+
+        // Find the sets that the host leaves. Servers before 0.4.0 send no ID.
         let former_id = followed_datacenter_id(self.data_dir);
         let changes_set = match offer.datacenter_id {
             Some(id) => former_id != Some(id),
-            // Servers before 0.4.0 send no ID.
-            None => !stored_servers(self.data_dir).contains(&server),
+            None => !names_primary && !stored_servers(self.data_dir).contains(&server),
         };
-
+        let changes_primary = match offer.secrets.primary_id.zip(self.stored.primary_id) {
+            Some((chosen, former)) => chosen != former,
+            None => names_primary && !self.stored.primary_servers.contains(&server),
+        };
         let mut stored = Stored {
             requires_proofs: offer.secrets.are_managed,
             abandoned: self.stored.abandoned.clone(),
@@ -106,8 +145,21 @@ impl Mover<'_> {
             stored.abandoned.ids.extend(former_id);
             stored.abandoned.addresses.extend(&self.joins);
         }
-        // Clear the list for a server before 0.4.0, because its unknown datacenter ID may be in it.
-        stored.abandoned.ids.retain(|id| offer.datacenter_id.is_some_and(|chosen| chosen != *id));
+        if let Some(primary) = &self.primary {
+            if changes_primary {
+                stored.abandoned.ids.extend(self.stored.primary_id);
+                stored.abandoned.addresses.extend(&primary.joins);
+            } else {
+                stored.primary_id = self.stored.primary_id;
+                stored.primary_servers.clone_from(&self.stored.primary_servers);
+            }
+            stored.primary_servers.extend(names_primary.then_some(server));
+            stored.reinstated_keys.clone_from(&offer.secrets.server_keys);
+        }
+
+        // Accept the chosen sets. Clear the list for a server before 0.4.0, because its unknown datacenter ID may be in it.
+        let chosen = [offer.datacenter_id, offer.secrets.primary_id];
+        stored.abandoned.ids.retain(|id| chosen != [None; 2] && !chosen.contains(&Some(*id)));
         stored.abandoned.addresses.remove(&server.ip());
         if offer.secrets.rotation.number > 0 {
             stored.token = offer.secrets.token.clone();
@@ -116,10 +168,23 @@ impl Mover<'_> {
         Ok(Order {
             server,
             changes_set,
+            names_primary,
+            changes_primary,
             datacenter_id: offer.datacenter_id,
             removed_servers: status.removed_servers.unwrap_or_default(),
             stored,
         })
+    }
+}
+
+impl Primary {
+    /// Returns whether an offer is from a server of the primary datacenter.
+    fn has_sent(&self, offer: &SecretsResponse) -> bool {
+        match &offer.datacenter {
+            Some(name) => *name == self.name,
+            // A server before 0.4.0 shows only which pool it shares with the host.
+            None => offer.member.map(|member| member.port()) == self.gossip_port,
+        }
     }
 }
 
@@ -145,16 +210,33 @@ impl Order {
                 unless_missing(fs::rename(data_dir.join("raft"), data_dir.join(aside)))?;
             }
             unless_missing(fs::remove_dir_all(data_dir.join("serf")))?;
-            for name in [INVITED_CERTIFICATE_FILE, HTTPS_CERTIFICATE_FILE] {
-                atomic_file::remove(&data_dir.join(name))?;
-            }
             set_followed_datacenter_id(data_dir, self.datacenter_id)?;
         }
+        if self.changes_set || self.changes_primary {
+            for name in [INVITED_CERTIFICATE_FILE, HTTPS_CERTIFICATE_FILE, "serf/remote.snapshot"] {
+                unless_missing(fs::remove_file(data_dir.join(name)))?;
+            }
+        }
         write_json(&data_dir.join(SECRETS_FILE), &self.stored)?;
-        write_json(&data_dir.join(REMOVED_FILE), &self.removed_servers)?;
-        write_json(&data_dir.join(SERVERS_FILE), &[self.server])?;
+        if !self.names_primary {
+            write_json(&data_dir.join(REMOVED_FILE), &self.removed_servers)?;
+            write_json(&data_dir.join(SERVERS_FILE), &[self.server])?;
+        }
         tracing::info!(server = %self.server, "following the servers from `lictor rejoin`");
         atomic_file::remove(&data_dir.join(REJOIN_FILE))?;
         atomic_file::sync_directory(data_dir)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sample_of_the_format_is_read_whole() {
+        let sample = fs::read_to_string("../../tests/formats/v10/rejoin.json").unwrap();
+        let order: Order = serde_json::from_str(&sample).unwrap();
+        let expected: serde_json::Value = serde_json::from_str(&sample).unwrap();
+        assert_eq!(serde_json::to_value(&order).unwrap(), expected);
     }
 }

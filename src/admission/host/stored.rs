@@ -27,6 +27,13 @@ pub struct Stored {
     pub(super) replication_token: Secret,
     /// The last known servers of the primary datacenter, on a server of another one.
     pub(super) primary_servers: BTreeSet<SocketAddr>,
+    /// The datacenter ID of those servers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) primary_id: Option<Uuid>,
+    /// The keys of the servers to which `lictor rejoin` has moved this server. Its catalog has copied their removal from the
+    /// former primary servers, and only they can correct that.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) reinstated_keys: BTreeSet<Uuid>,
     /// The gossip addresses of some client agents, by their names. They can say where the servers are.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) neighbours: BTreeMap<Text, SocketAddr>,
@@ -50,7 +57,7 @@ pub struct Stored {
 pub(super) struct Abandoned {
     /// The datacenter IDs whose secrets this host refuses.
     pub ids: BTreeSet<Uuid>,
-    /// The entries of `retry_join` that the agent skips, because both sets may have the same gossip key.
+    /// The entries of `retry_join` and `retry_join_wan` that the agent skips, because both sets may have the same gossip key.
     pub addresses: BTreeSet<IpAddr>,
 }
 
@@ -73,6 +80,11 @@ impl Stored {
     /// Returns the keys with which a server needs no valid certificate.
     pub(super) fn server_keys(&self) -> &BTreeSet<Uuid> {
         self.secrets.as_ref().map_or(&self.former_server_keys, |secrets| &secrets.server_keys)
+    }
+
+    /// Returns the keys of the servers whose removal root has overruled, and which the secrets still list.
+    pub(crate) fn reinstated(&self) -> BTreeSet<Uuid> {
+        &self.reinstated_keys & self.server_keys()
     }
 
     /// Returns the certificates that have replaced those in `ca_file`, as PEM. `None` before the first rotation.

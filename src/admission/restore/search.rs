@@ -15,7 +15,7 @@ use crate::{
     gossip_port::Visitor,
     host::{HostKey, key::credential},
 };
-use lictor_catalog::{AgentsAuthority, Catalog, HostIdentity, Secret};
+use lictor_catalog::{AgentsAuthority, Catalog, HostIdentity, Secret, Text};
 use lictor_cluster::pki::first_certificate;
 use lictor_io::{
     net::tls::{TrustedServers, client_config, provider},
@@ -88,7 +88,13 @@ pub async fn find_original(
 
 /// Returns TLS settings that trust only this authority, and the other one of a rotation.
 pub fn trusting(authority: &AgentsAuthority) -> Result<Arc<ClientConfig>, String> {
-    let certificates = [&authority.certificate, &authority.shared.rotation.other_authority];
+    trusting_only([&authority.certificate, &authority.shared.rotation.other_authority])
+}
+
+/// Returns TLS settings that trust only the authorities with these certificates, as PEM.
+pub fn trusting_only<'a>(
+    certificates: impl IntoIterator<Item = &'a Text>,
+) -> Result<Arc<ClientConfig>, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates.into_iter().filter_map(|pem| first_certificate(pem).ok()));
     let config = client_config(TrustedServers::Of(roots.into()), None, provider(), DEFAULT_VERSIONS);

@@ -3,9 +3,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject};
+use uuid::Uuid;
 
 use crate::{context::Context, host::Keeper, host::certificate::agent_id};
-use lictor_catalog::{HostIdentity, Subscribe, Table, changes_of};
+use lictor_catalog::{Catalog, HostIdentity, Subscribe, Table, changes_of};
 use lictor_io::{
     mutex::lock,
     net::tls::{InvitedHosts, MeshAgents},
@@ -16,19 +17,33 @@ use lictor_raft::Raft;
 /// Makes a server accept the certificates of invited hosts, except those of removed ones.
 pub async fn follow_hosts(context: Arc<Context>, raft: Raft) {
     let changes = changes_of(&raft, vec![Table::AgentsAuthority.topic(), Table::AclTokens.topic()]);
-    let driver = context.driver("refusing removed hosts").on(changes);
+    let mut driver = context.driver("refusing removed hosts").on(changes);
+    if let Some(keeper) = &context.keeper {
+        driver = driver.on_change(keeper.changes());
+    }
     let mut published = Default::default();
     let publish = async move || {
         let catalog = raft.catalog();
         let authority = catalog.agents_authority().map(|authority| authority.certificate.clone());
-        let current = (authority, catalog.removed_hosts().clone());
+        let stored = context.keeper.as_ref().map(|keeper| keeper.stored()).unwrap_or_default();
+        let reinstated = stored.reinstated();
+        let current = (authority, catalog.removed_hosts().clone(), reinstated);
         if current != published {
-            let hosts = InvitedHosts::new(current.0.as_deref(), current.1.iter().copied().collect());
+            let (authority, removed, reinstated) = &current;
+            let is_refused =
+                |accessor: &Uuid| key_of(&catalog, *accessor).is_none_or(|key| !reinstated.contains(&key));
+            let hosts =
+                InvitedHosts::new(authority.as_deref(), removed.iter().copied().filter(is_refused).collect());
             context.tls.change_automatic(|automatic| automatic.hosts = hosts);
             published = current;
         }
     };
     driver.run(publish).await
+}
+
+/// Returns the ID of the key of the host with this accessor ID, even if that host was removed.
+pub fn key_of(catalog: &Catalog, accessor: Uuid) -> Option<Uuid> {
+    Some(catalog.token(accessor)?.host.as_ref()?.agent.as_ref()?.key)
 }
 
 /// Passes the keys of the hosts in the catalog on to TLS and gossip.
@@ -40,7 +55,7 @@ pub async fn follow_keys(context: Arc<Context>, keeper: Arc<Keeper>, raft: Raft)
         let key = |host: &HostIdentity| Some(host.agent.as_ref()?.key);
         let current: BTreeSet<_> = catalog.all_hosts().filter_map(|(_, host)| key(host)).collect();
         let displaced: BTreeSet<_> = catalog.displaced_hosts().filter_map(|(host, _)| key(host)).collect();
-        *lock(&keeper.displaced) = &displaced - &current;
+        *lock(&keeper.displaced) = &(&displaced - &current) - &keeper.stored().reinstated();
         context.tls.automatic().known_keys.hosts.store(current.into());
     };
     driver.run(publish).await

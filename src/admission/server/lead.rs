@@ -2,7 +2,7 @@
 //! rotation. In another one, it stores those steps.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -14,7 +14,7 @@ use crate::{
     context::Context,
     decide::{
         progress::Progress,
-        secrets::{missing_replication_token, needs_new_key, new_seed, next_write},
+        secrets::{missing_replication_token, needs_new_key, new_seed, next_write, shares_name_and_key},
     },
     host::Keeper,
 };
@@ -67,8 +67,11 @@ pub async fn lead(context: Arc<Context>, keeper: Arc<Keeper>, server: Arc<Server
             return Ok::<(), AnswerError>(());
         }
         let is_awaiting = || !Overview::new(&context, &catalog).obstacles().is_empty();
+        let clashes_with_rival = |shared| {
+            keeper.sees_rival.load(Relaxed) && shares_name_and_key(&catalog, shared, now_or_latest())
+        };
         let write = match shared.filter(|shared| has_keys(&context, &keeper, shared)) {
-            Some(shared) if needs_new_key(&catalog, shared) => {
+            Some(shared) if needs_new_key(&catalog, shared) || clashes_with_rival(shared) => {
                 Some(SecretsWrite::ChangeKey { secret: new_seed(random::id), now: now_or_latest() })
             }
             Some(shared) => next_write(shared, is_awaiting, now_or_latest(), random::id),

@@ -6,10 +6,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use super::missing_hosts::missing;
+use super::{missing_hosts::missing, primary_rivals::RIVAL_TAG};
 use crate::{
     context::{Context, HOLD_TAG},
     gossip_port::Visitor,
@@ -42,6 +42,8 @@ struct Watch {
     two_sets: Job,
     on_hold: Job,
     has_tag: bool,
+    /// The value of [`RIVAL_TAG`].
+    announced_rival: Option<SocketAddr>,
 }
 
 /// Watches for other sets of servers. Never returns in the primary datacenter.
@@ -57,6 +59,7 @@ pub async fn watch(context: Arc<Context>, keeper: Arc<Keeper>, raft: Raft) {
         original: original.ok().flatten().unwrap_or_default(),
         rivals: BTreeMap::new(),
         has_tag: false,
+        announced_rival: None,
         context,
         keeper,
         raft,
@@ -76,6 +79,8 @@ impl Watch {
             Err(format!("it answers at {addresses}"))
         });
         self.two_sets.escalate();
+        self.keeper.sees_rival.store(!self.rivals.is_empty(), Relaxed);
+        self.announce_rival().await;
 
         // The original has another ID if it was restored in place since the backup.
         let Original { datacenter_id, servers, seen_at } = &mut self.original;
@@ -114,6 +119,18 @@ impl Watch {
         let harmless = [Leader::Missing, Leader::Of(raft.datacenter_id()?)];
         let found = search.run(servers, hosts, &peers).await;
         Some(found.into_iter().filter(|(_, leader)| !harmless.contains(leader)).collect())
+    }
+
+    /// Names one server of another set to the other datacenters.
+    async fn announce_rival(&mut self) {
+        let rival = self.rivals.keys().next().copied();
+        if rival != self.announced_rival
+            && let Some(pool) = &self.context.wan_pool
+            && pool.set_tag(RIVAL_TAG.into(), rival.map(|server| server.to_string().into())).await
+                == Ok(Ok(()))
+        {
+            self.announced_rival = rival;
+        }
     }
 
     /// Reports whether the restore is on hold, to operators and to the other servers of this set.

@@ -196,6 +196,7 @@ impl Admissions {
                 (Kind::Wan, self.context.wan_pool.as_ref(), &mut secrets.wan_keys, member)
             }
         };
+        response.datacenter = Some(identity.datacenter.clone());
         response.datacenter_id = self.server.raft().datacenter_id().filter(|_| is_neighbour);
         response.is_on_hold = self.context.is_on_hold();
         let (target, step) = keeper.key_progress(kind);

@@ -20,7 +20,7 @@ use crate::{
 };
 use lictor_admission::host::{
     HostKey, KEY_FILE, Stored,
-    rejoin::{Mover, Order, RejoinError},
+    rejoin::{Mover, Order, Primary, RejoinError},
 };
 use lictor_cluster::{data_dir::REJOIN_FILE, join::JoinAddress};
 use lictor_config::{Config, load, parse_flags};
@@ -46,9 +46,6 @@ async fn run(flags: Rejoin) -> Result<(), String> {
     let has_unit = layout.data == Path::new(SYSTEM_DATA) && unit::has_systemd();
     let config = load_config(&layout)?;
     layout.data = config.data_dir.clone().unwrap_or(layout.data);
-    if config.server && *config.agent.mesh.primary_datacenter != *config.datacenter {
-        return Err("this server gets its secrets from the primary datacenter; run `lictor join -wan ADDRESS` instead. After a new ca.pem, first delete host-secrets.json in the data directory, and restart the agent".into());
-    }
 
     // Nothing changes before the server has accepted this host.
     let order = find_order(&layout, &config, &flags.address)
@@ -101,7 +98,13 @@ async fn find_order(layout: &Layout, config: &Config, address: &str) -> Result<O
     let named = address.parse::<JoinAddress>().map_err(|error| format!("{address}: {error}"))?;
     let key = atomic_file::read(&layout.file(HOST_KEY))?.or_else(|| read_data(&layout.data, KEY_FILE));
     let key = key.ok_or_else(|| format!("{} is missing", layout.file(HOST_KEY).display()))?;
+    let primary = Primary {
+        name: (*config.agent.mesh.primary_datacenter).into(),
+        joins: config.agent.wan_pool.joining.addresses.iter().filter_map(JoinAddress::ip).collect(),
+        gossip_port: config.serf_wan_port,
+    };
     let mover = Mover {
+        primary: (config.server && *primary.name != *config.datacenter).then_some(primary),
         datacenter: config.datacenter.as_str().into(),
         node: config.node_name.as_str().into(),
         key: HostKey::parse(String::from_utf8_lossy(&key).into())?,

@@ -34,6 +34,14 @@ impl Machine {
         match self.settings.kind {
             _ if state >= State::Left => None,
             Kind::Lan => self.table.lan_rejection(&self.me(), &self.settings.datacenter, id, record, state),
+            Kind::Wan
+                if self.proofs.control.iter().any(|control| control.prover.has_abandoned(&record.tags)) =>
+            {
+                Some(format!(
+                    "Member '{}' belongs to a set of servers that was given up with 'lictor rejoin'",
+                    record.name
+                ))
+            }
             Kind::Wan => self
                 .table
                 .wan_rejection(id, record, batch)

@@ -156,11 +156,15 @@ table! {
             "free some space in its data directory, or repair the disk; it tries again after further writes";
     }
 
-    /// A server cannot make the [backup](../backup.md#scheduled-backups) that is due.
+    /// A server cannot make the [backup](../backup.md#scheduled-backups) that is due. Or its last one is too large for a
+    /// restore.
     BackupOverdue = "backup_overdue", Problem, is_counted: true {
         BackupOverdue = "backup_overdue",
             "the backup of this server is overdue",
             "a reload tries again at once";
+        BackupTooLarge = "backup_too_large",
+            "the last backup of this server is too large to be restored",
+            "raise lictor.snapshot_bytes_max on all servers, and reload them";
     }
 
     /// The upload command of a [backup](../backup.md#scheduled-backups) fails or hangs. Or its `directory` looks like a
@@ -217,6 +221,9 @@ table! {
         ServerLogDiverged = "server_log_diverged",
             "this server refuses a leader that its voters have not elected, because their logs have diverged",
             "stop the server that has an old disk or the unwanted data, move `raft` out of its data directory, and start it";
+        ServerMissedRotation = "server_missed_rotation",
+            "this server runs with the certificate authority from before a rotation, so it may serve an old catalog",
+            "stop it, move `raft` out of its data directory, install the current keys/ca.pem, and run `sudo lictor rejoin ADDRESS` there";
         ServerStalled = "server_stalled",
             "the disk of this server hangs, or it leads and cannot commit",
             "look at the disks of the servers, and at the network between them";
@@ -230,6 +237,9 @@ table! {
         TwoSetsOfServers = "two_sets_of_servers",
             "a second set of servers has the secrets of this datacenter, and a leader of its own",
             "run `sudo lictor reset -local -force` on the servers that you give up, and `sudo lictor rejoin ADDRESS` on the hosts that follow them";
+        TwoPrimarySets = "two_primary_sets",
+            "the primary datacenter has a second set of servers, with a leader of its own",
+            "reset the servers that you give up; if this server follows them, run `sudo lictor rejoin ADDRESS` on it with an address of the others";
         RestoreOnHold = "restore_on_hold",
             "this restored server attracts no further hosts, because it has seen the original servers",
             "run `sudo lictor init -take-over` there if it replaces them, and otherwise `sudo lictor reset -local -force`";
@@ -541,6 +551,9 @@ table! {
         Unsupported = "unsupported",
             "an agent is too old to report its problems",
             "upgrade the agents";
+        DefaultAuditIncomplete = "default_audit_incomplete",
+            "lines are missing in the default audit log",
+            "if you need all of them, set lictor.audit.file to a file on another disk";
         HostInMaintenance = "host_in_maintenance",
             "this host is absent, and in maintenance mode",
             "run `lictor maint -disable` there once it is back";

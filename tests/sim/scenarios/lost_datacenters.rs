@@ -12,7 +12,7 @@ scenarios![
 ];
 
 /// Returns three servers and a client agent of `dc2`.
-fn second_datacenter(primary: &Site) -> [Site; 4] {
+pub fn second_datacenter(primary: &Site) -> [Site; 4] {
     let far = Site::joined("far", &[&primary.invite(&["-datacenter=dc2"])]);
     primary.wait_for_name("web.service.dc2.consul.", &[&far]);
     let invitation = primary.invite(&["-datacenter=dc2", "-server", "-uses=2"]);

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::{
     invited_hosts::reset,
+    lost_datacenters::second_datacenter,
     stranded::{mesh_roots, save},
 };
 use crate::{
@@ -23,12 +24,17 @@ scenarios![
     root_moves_stranded_hosts_back_to_production: 0..4,
     replaced_server_returns_with_one_of_its_hosts: 0..3,
     server_changes_its_set_only_with_force,
+    root_moves_a_secondary_datacenter_between_primary_sets: 0..4,
+    secondary_servers_change_their_primary_set_one_by_one: 0..3,
+    secondary_server_reports_a_primary_set_that_only_it_reaches,
+    hosts_of_a_secondary_datacenter_rejoin_their_own_servers,
     rejoin_changes_nothing_unless_the_server_accepts_the_host,
     invitation_falls_back_to_its_addresses_if_its_name_has_a_dead_server,
 ];
 
 const WEB: &str = "web.service.consul.";
 const TWO_SETS: &str = "a second set of servers";
+const TWO_PRIMARY_SETS: &str = "the primary datacenter has a second set";
 
 /// A datacenter with one server and two client agents, and its backup.
 struct Production {
@@ -88,6 +94,20 @@ impl Backup {
             host.name
         );
     }
+
+    /// Waits until these hosts of `dc2` write to a primary server, and until their datacenter copies its tokens.
+    #[track_caller]
+    fn assert_primary(&self, hosts: &[&Site], server: &Site) {
+        let token = server.administer("/v1/acl/token", &json!({"Policies": [{"Name": "global-management"}]}));
+        let secret = token["SecretID"].as_str().unwrap();
+        for host in hosts {
+            let write = || host.request(secret, "PUT", "/v1/kv/a?dc=dc1", "1");
+            wait_for("a write", || (write().0 == 200).then_some(()), || write().1 + &host.log());
+            let tokens = || host.request(&self.admin, "GET", "/v1/acl/tokens", "").1;
+            wait_for("the copy of a token", || tokens().contains(secret).then_some(()), || host.log());
+        }
+        server.wait_for_name("web.service.dc2.consul.", hosts);
+    }
 }
 
 /// Returns the machine for a restore. Every third seed gives it the name of the lost server.
@@ -124,7 +144,6 @@ fn trial_has_its_own_secrets_and_contacts_nothing_of_production() {
     oak.administer("/v1/kv/colour", &json!(7));
     oak.create_session(&ash, &[]);
     oak.run(&["intention", "create", "-token", &oak.token("admin"), "web", "db"]).success();
-    assert!(far.run(&["rejoin", &oak.address.to_string()]).stderr.contains("join -wan"));
     // By then, the client agent knows the key of that server.
     sleep(10);
     let refused = ash.run(&["rejoin", &far.address.to_string()]);
@@ -154,6 +173,7 @@ fn trial_has_its_own_secrets_and_contacts_nothing_of_production() {
     assert_eq!(trial.run(&["kv", "get", "colour"]).success(), "7\n");
     assert!(trial.run(&["intention", "list", "-token", &trial.token("admin")]).success().contains("web"));
     assert!(run(&mut trial.init(&flags[..2])).stderr.contains("still has a trial"));
+    assert!(!trial.log().contains("upload again"));
     assert!(trial.resolve(WEB).contains(&ash.address.to_string()));
     trial.wait_for_name("consul.service.consul.", &[&trial]);
     for file in ["keys/ca.pem", "keys/admin.token", "data/datacenter.json", "data/serf/local.keyring"] {
@@ -317,6 +337,92 @@ fn server_changes_its_set_only_with_force() {
     backup.assert_follows(&oak, &elm);
     let mut entries = fs::read_dir(oak.folder.join("data")).unwrap();
     assert!(entries.any(|entry| entry.unwrap().file_name().to_string_lossy().starts_with("raft.abandoned")));
+}
+
+/// With the seed 3, the restored server replaces all secrets before the datacenter returns to the original.
+fn root_moves_a_secondary_datacenter_between_primary_sets() {
+    let oak = Site::joined("oak", &[]);
+    let mut far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    oak.administer("/v1/kv/own?dc=dc2", &json!(1));
+    let backup = Backup::of(&oak);
+    let elm = backup.restore(spare(), &["-take-over"]);
+    remove_lost_server(&elm);
+    far.wait_for_problem(&[TWO_PRIMARY_SETS, &elm.address.to_string(), "lictor rejoin"]);
+
+    rejoin(&mut far, &elm);
+    backup.assert_primary(&[&far], &elm);
+    far.wait_for_problem(&[TWO_PRIMARY_SETS, &oak.address.to_string()]);
+
+    // The original does not get the server back while the chosen set is away.
+    links().cut_off(elm.address, &[far.address]);
+    far.restart();
+    sleep(70);
+    assert_ne!(far.request(&backup.admin, "PUT", "/v1/kv/a?dc=dc1", "1").0, 200);
+    links().heal();
+    backup.assert_primary(&[&far], &elm);
+    if seed() % 4 == 3 {
+        super::rotation::rotate(&elm);
+    }
+
+    rejoin(&mut far, &oak);
+    backup.assert_primary(&[&far], &oak);
+    assert_eq!(far.request(&backup.admin, "GET", "/v1/kv/own", "").0, 200);
+    drop(elm);
+    [&oak, &far].iter().for_each(|host| host.wait_for_status(Finished::is_success));
+    assert!(!fs::read_to_string(far.folder.join("data/host-secrets.json")).unwrap().contains("reinstated"));
+}
+
+/// With the seed 0, the original has the newest secrets. With the seed 2, both sets have the same gossip keys.
+fn secondary_servers_change_their_primary_set_one_by_one() {
+    let oak = Site::joined("oak", &[]);
+    let mut hosts = second_datacenter(&oak);
+    sleep(30);
+    let backup = Backup::of(&oak);
+    let elm = backup.restore(spare(), &["-take-over"]);
+    for name in ["ash", "fir", "yew"].into_iter().filter(|_| seed().is_multiple_of(3)) {
+        drop(Site::joined(name, &[&oak.invite(&[])]));
+        oak.run(&["remove", name]).success();
+        sleep(20);
+    }
+    hosts[3].wait_for_problem(&[TWO_PRIMARY_SETS]);
+    for server in &mut hosts[..3] {
+        rejoin(server, &elm);
+        sleep(40);
+        assert_eq!(server.keys("remote"), elm.keys("remote"));
+    }
+    backup.assert_primary(&hosts.each_ref(), &elm);
+    drop(oak);
+    hosts.iter().for_each(|host| host.wait_for_status(Finished::is_success));
+}
+
+fn secondary_server_reports_a_primary_set_that_only_it_reaches() {
+    let oak = Site::joined("oak", &[]);
+    let mut far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    let elm = Site::new("elm");
+    links().cut_off(elm.address, &[oak.address]);
+    let elm = Backup::of(&oak).restore(elm, &[]);
+    elm.run(&["remove", "oak"]).success();
+    rejoin(&mut far, &elm);
+    sleep(120);
+    far.wait_for_problem(&[TWO_PRIMARY_SETS, &oak.address.to_string()]);
+}
+
+fn hosts_of_a_secondary_datacenter_rejoin_their_own_servers() {
+    let oak = Site::joined("oak", &[]);
+    let [mut far, mut fen, fig, mut bay] = second_datacenter(&oak);
+    let third = Site::joined("box", &[&oak.invite(&["-datacenter=dc3"])]);
+    sleep(20);
+    super::rotation::rotate(&oak);
+    for (host, server) in [(&far, &third), (&bay, &oak)] {
+        let refused = host.run(&["rejoin", &server.address.to_string()]);
+        assert!(refused.stderr.contains("another datacenter"), "{}", refused.text());
+    }
+    rejoin(&mut bay, &fig);
+    rejoin(&mut fen, &fig);
+    rejoin(&mut far, &oak);
+    let hosts = [&far, &fen, &fig, &bay];
+    Backup::of(&oak).assert_primary(&hosts, &oak);
+    hosts.iter().for_each(|host| host.wait_for_status(Finished::is_success));
 }
 
 fn rejoin_changes_nothing_unless_the_server_accepts_the_host() {

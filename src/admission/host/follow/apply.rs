@@ -17,7 +17,7 @@ use crate::{
         fetch::Fetcher,
         stored::{Stored, authorities},
     },
-    server::overview::awaited,
+    server::{accepted::key_of, overview::awaited},
 };
 use lictor_catalog::{RotationStep, Secret, Subscribe, Text};
 use lictor_cluster::now;
@@ -196,10 +196,26 @@ impl Follower {
             if !servers.is_subset(&stored.primary_servers) {
                 self.store(|stored| stored.primary_servers = servers).await;
             }
+            let id = self.fetcher.context.primary_id();
+            if id != stored.primary_id {
+                self.store(|stored| stored.primary_id = id).await;
+            }
         }
         if let Some(neighbours) = self.new_neighbours(&stored) {
             self.store(|stored| stored.neighbours = neighbours).await;
         }
+    }
+
+    /// Forgets the reinstated servers that the catalog no longer has as removed, so that a later removal counts again.
+    pub(super) async fn forget_reinstated(&mut self) {
+        if self.fetcher.keeper.stored().reinstated_keys.is_empty() || self.is_lost() {
+            return;
+        }
+        let Some(catalog) = self.fetcher.context.cluster.raft().map(|raft| raft.catalog()) else { return };
+        let removed = BTreeSet::from_iter(
+            catalog.removed_hosts().iter().filter_map(|accessor| key_of(&catalog, *accessor)),
+        );
+        self.store(|stored| stored.reinstated_keys = &stored.reinstated() & &removed).await;
     }
 
     /// Returns other members to remember, if at most half of the remembered ones are left, and there are more.

@@ -184,6 +184,7 @@ impl Follower {
         self.follow_event().await;
         self.fetch_if_needed().await;
         self.remember_addresses().await;
+        self.forget_reinstated().await;
         self.apply().await;
         if self.pending.is_empty() { Run::Done } else { Run::Again(PAUSE) }
     }
@@ -364,10 +365,9 @@ impl Follower {
                 self.logged.clone_from(error);
             }
             Err(NoSecrets::Unavailable(error)) if self.attempts == ADVICE_ATTEMPTS && self.is_lost() => {
-                let command = if self.fetcher.is_secondary_server() { "join -wan" } else { "rejoin" };
                 tracing::warn!(
                     error,
-                    "no server sends the secrets of this host; if the servers have moved, run `lictor {command} ADDRESS` on this host"
+                    "no server sends the secrets of this host; if the servers have moved, run `lictor rejoin ADDRESS` on this host"
                 );
             }
             Err(error) => tracing::debug!(?error, "cannot fetch the secrets of this host"),
