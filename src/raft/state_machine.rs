@@ -76,9 +76,12 @@ struct Applied {
     replies: Vec<Vec<Reply>>,
     topics: AHashSet<Topic>,
     last: Option<LogId<u64>>,
-    /// The last configuration in the entries.
-    membership: Option<StoredMembership<ServerId, VersionedPeer>>,
+    /// The configurations in the entries.
+    memberships: Vec<StoredMembership<ServerId, VersionedPeer>>,
 }
+
+/// Precedes [`Log::voters_changed_at`] in the ID of a snapshot, which is the only free field in openraft's metadata.
+const VOTERS_CHANGED_AT: &str = "-voters-";
 
 /// Log entries of this size are applied outside the async worker threads, because it takes a few milliseconds.
 const LARGE_BYTES: usize = 64 << 10;
@@ -136,6 +139,10 @@ impl StateMachine {
         self.catalog = catalog;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
+        // A snapshot from before 0.4.0 has only the index of its last configuration.
+        let stored = meta.snapshot_id.split_once(VOTERS_CHANGED_AT).and_then(|(_, index)| index.parse().ok());
+        let configured_at = self.membership.log_id().map_or(0, |entry| entry.index);
+        self.log.set_voters_changed_at(stored.unwrap_or(configured_at));
         self.publish(&[Topic::Everything].into_iter().collect());
     }
 
@@ -179,14 +186,15 @@ impl StateMachine {
 
 /// Applies the commands of these entries to the catalog.
 fn apply(catalog: &mut Catalog, recent: &RecentChanges, entries: Vec<Entry<Types>>) -> Applied {
-    let mut applied = Applied { replies: Vec::new(), topics: AHashSet::new(), last: None, membership: None };
+    let mut applied =
+        Applied { replies: Vec::new(), topics: AHashSet::new(), last: None, memberships: Vec::new() };
     for Entry { log_id, payload } in entries {
         applied.last = Some(log_id);
         let commands = match payload {
             EntryPayload::Normal(commands) => commands,
             EntryPayload::Blank => Vec::new(),
             EntryPayload::Membership(membership) => {
-                applied.membership = Some(StoredMembership::new(Some(log_id), membership));
+                applied.memberships.push(StoredMembership::new(Some(log_id), membership));
                 Vec::new()
             }
         };
@@ -234,7 +242,7 @@ impl RaftStateMachine<Types> for StateMachine {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry<Types>> = entries.into_iter().collect();
-        let Applied { replies, topics, last, membership } = if self.is_large(&entries) {
+        let Applied { replies, topics, last, memberships } = if self.is_large(&entries) {
             let (mut catalog, recent) = (std::mem::take(&mut self.catalog), self.changes.clone());
             let work = move || {
                 let applied = apply(&mut catalog, &recent, entries);
@@ -249,7 +257,10 @@ impl RaftStateMachine<Types> for StateMachine {
             apply(&mut self.catalog, &self.changes, entries)
         };
         self.applied = last.or(self.applied);
-        if let Some(membership) = membership {
+        for membership in memberships {
+            if membership.membership().get_joint_config() != self.membership.membership().get_joint_config() {
+                self.log.set_voters_changed_at(membership.log_id().map_or(0, |entry| entry.index));
+            }
             self.membership = membership;
         }
         if !topics.is_empty() {
@@ -259,7 +270,9 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> CatalogSnapshot {
-        let id = self.applied.map_or_else(String::new, |applied| applied.to_string());
+        let id = self.applied.map_or_else(String::new, |applied| {
+            format!("{applied}{VOTERS_CHANGED_AT}{}", self.log.voters_changed_at())
+        });
         let meta = SnapshotMeta {
             last_log_id: self.applied,
             last_membership: self.membership.clone(),

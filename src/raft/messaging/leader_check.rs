@@ -125,7 +125,11 @@ impl LeaderCheck<'_> {
         let Some(last) = committed.last.map(LogId::from) else { return Ok(Some(true)) };
         let purged = self.log.purged();
         if let Some(purged) = purged.filter(|purged| last.index <= purged.index) {
-            return Ok((last == purged || contradict(last, purged)).then_some(last == purged));
+            if last == purged || contradict(last, purged) {
+                return Ok(Some(last == purged));
+            }
+            // A leader that has removed the asker has changed its voters after those entries. An image still has its old voters.
+            return Ok((self.log.voters_changed_at() > last.index).then_some(true));
         }
         // An image can reuse log IDs, but it has no entry with the later voters.
         let configuration = committed.configuration.map(LogId::from);

@@ -109,7 +109,8 @@ pub struct Committed {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Credentials {
-    /// Whether its log has the committed entries of that server. `None` if a snapshot has replaced that part.
+    /// Whether its log has the committed entries of that server. `None` if a snapshot has replaced that part, and its
+    /// voters have not changed since.
     pub has_entries: Option<bool>,
     /// The voters that follow it now, including itself, but not that server. It is empty without a majority.
     pub supporters: Vec<ServerId>,

@@ -51,6 +51,8 @@ struct Rows {
     committed: Option<LogId<u64>>,
     purged: Option<LogId<u64>>,
     last: Option<LogId<u64>>,
+    /// See [`Log::voters_changed_at`].
+    voters_changed_at: u64,
 }
 
 /// Maximum size of durable entries that stay in memory.
@@ -97,13 +99,22 @@ impl Log {
             Vote { committed: vote.committed && !is_own, ..vote }
         });
         let sizes = EntrySizes::new(last.map(|last| last.index), sizes);
-        let rows = Rows { tail: BTreeMap::new(), sizes, vote, committed, purged, last };
+        let rows = Rows { tail: BTreeMap::new(), sizes, vote, committed, purged, last, voters_changed_at: 0 };
         Log(Arc::new(Shared { id, rows: Mutex::new(rows), activity: disk.activity(), disk: Some(disk) }))
     }
 
     /// Returns the ID of this server, which was created together with the log.
     pub fn id(&self) -> ServerId {
         self.0.id
+    }
+
+    /// Returns the log index of the last applied entry that has changed the voters, even if a snapshot has replaced it.
+    pub(crate) fn voters_changed_at(&self) -> u64 {
+        lock(&self.0.rows).voters_changed_at
+    }
+
+    pub(crate) fn set_voters_changed_at(&self, index: u64) {
+        lock(&self.0.rows).voters_changed_at = index;
     }
 
     /// Returns the size of all entries when encoded.

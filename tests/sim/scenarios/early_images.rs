@@ -4,10 +4,10 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::servers::recover;
+use super::{rotation::rotate, servers::recover};
 use crate::{
     simulator::{links::links, seed},
-    site::{Site, servers, sleep},
+    site::{Site, servers, sleep, watch_name},
     support::{Finished, Folder, copy_folder, host::Host, run, wait_for},
 };
 
@@ -18,6 +18,9 @@ scenarios![
     image_with_bootstrap_creates_no_second_datacenter,
     recovered_server_keeps_its_data_when_the_lost_ones_return,
     servers_that_have_left_return_to_the_only_voter,
+    voter_that_was_removed_while_dead_follows_a_compacted_log,
+    voter_refuses_an_image_with_a_compacted_log,
+    image_from_before_a_rotation_is_reported_until_it_rejoins: 0..2,
 ];
 
 const WEB: &str = "web.service.consul.";
@@ -241,4 +244,79 @@ fn servers_that_have_left_return_to_the_only_voter() {
         wait_for("its vote", || (oak.voters() == voters).then_some(()), || site.log());
         assert_eq!(logs_aside(site), 0);
     }
+}
+
+/// Writes until a snapshot has replaced the present log of the first server, and restarts it from that.
+fn compact_log(site: &mut Site) {
+    let value = "x".repeat(500_000);
+    for _ in 0..36 {
+        assert_eq!(site.request(&site.token("admin"), "PUT", "/v1/kv/large", &value).0, 200);
+    }
+    sleep(3);
+    site.restart();
+}
+
+fn voter_that_was_removed_while_dead_follows_a_compacted_log() {
+    let [mut oak, elm, mut yew] = servers();
+    sleep(2);
+    yew.agent = None;
+    let address = format!("-address={}:8300", yew.address);
+    oak.run(&["operator", "raft", "remove-peer", "-token", &oak.token("admin"), &address]).success();
+    elm.run(&["leave"]).success();
+    assert_eq!(oak.voters(), 1);
+    compact_log(&mut oak);
+    yew.restart();
+    wait_for("its vote", || (oak.voters() == 2).then_some(()), || yew.log());
+    assert_eq!(logs_aside(&yew), 0);
+}
+
+/// The last configuration in the snapshot of the image is recent, because it has added `elm` without a vote.
+fn voter_refuses_an_image_with_a_compacted_log() {
+    let mut scene = Scene::new(Past { has_admitted_others: true, restarts: false });
+    scene.yew.agent = None;
+    scene.run_image_alone(5);
+    scene.oak.wait_for_problem(&[REFUSAL]);
+    scene.elm.agent = None;
+    compact_log(&mut scene.oak);
+    scene.elm.restart();
+    sleep(30);
+    assert!(scene.elm.run(&["status"]).text().contains(REFUSAL));
+    assert_eq!(scene.elm.request(&scene.admin, "GET", "/v1/kv/confirmed?stale", "").0, 200);
+}
+
+/// With the seed 1, the operator leaves `raft` in the data directory.
+fn image_from_before_a_rotation_is_reported_until_it_rejoins() {
+    let mut oak = Site::joined("oak", &[]);
+    let image = Folder::new();
+    sleep(3);
+    copy_folder(&oak.folder.join("data"), &image.join("data"));
+    let authority = oak.folder.join("keys/ca.pem");
+    let former_authority = fs::read(&authority).unwrap();
+    let [elm, yew] = ["elm", "yew"].map(|name| Site::joined(name, &[&oak.invite(&["-server"])]));
+    let mut ash = Site::joined("ash", &[&oak.invite(&[])]);
+    wait_for("three voters", || (oak.voters() == 3).then_some(()), || oak.log());
+    rotate(&oak);
+    let admin = oak.token("admin");
+    let current_authority = fs::read(&authority).unwrap();
+
+    oak.empty_data();
+    sleep(50);
+    assert!(!elm.run(&["status"]).text().contains("before a rotation"));
+    copy_folder(&image.join("data"), &oak.folder.join("data"));
+    fs::write(&authority, former_authority).unwrap();
+    oak.restart();
+    ash.restart();
+    ash.wait_for_problem(&[&format!("answers at {}", oak.address), "before a rotation", "lictor rejoin"]);
+    watch_name(&[&elm, &yew, &ash], WEB, &[&elm, &yew, &ash], 10);
+    assert_eq!(ash.request(&admin, "PUT", "/v1/kv/confirmed", "1").0, 200);
+
+    oak.agent = None;
+    if seed().is_multiple_of(2) {
+        fs::remove_dir_all(oak.folder.join("data/raft")).unwrap();
+    }
+    fs::write(&authority, current_authority).unwrap();
+    oak.run(&["rejoin", &elm.address.to_string()]).success();
+    oak.restart();
+    [&elm, &oak].iter().for_each(|site| site.wait_for_status(Finished::is_success));
+    assert_eq!(oak.request(&admin, "GET", "/v1/kv/confirmed?stale", "").0, 200);
 }
