@@ -20,6 +20,7 @@ scenarios![
     hosts_that_were_off_catch_up_or_say_what_they_need,
     server_that_missed_a_rotation_keeps_answering_for_another_datacenter,
     server_keeps_answering_for_a_datacenter_that_copies_the_new_tokens_late,
+    voter_that_missed_a_rotation_keeps_answering_while_it_catches_up: 0..2,
     stored_replicas_stay_valid_after_a_rotation,
     rotation_continues_after_the_loss_of_its_command_and_its_leader,
     holder_of_an_old_backup_gets_no_host_and_no_secret,
@@ -304,6 +305,24 @@ fn server_that_missed_a_rotation_keeps_answering_for_another_datacenter() {
     watch_name(&[&fog], WEB_IN_DC1, &[&oak], 40);
     let ash = Site::joined("ash", &[&oak.invite(&[])]);
     fog.wait_for_name(WEB_IN_DC1, &[&oak, &ash]);
+}
+
+fn voter_that_missed_a_rotation_keeps_answering_while_it_catches_up() {
+    const OWN_NODE: &str = "yew.node.consul.";
+    let [oak, elm, yew] = servers();
+    links().cut_off(yew.address, &[oak.address, elm.address]);
+    sleep(30);
+    rotate(&oak);
+    links().heal();
+    for _ in 0..60 {
+        let has_caught_up = fs::read_to_string(yew.folder.join("data/host-secrets.json"))
+            .is_ok_and(|saved| !saved.contains(&yew.token("host")));
+        watch_closely(&yew, OWN_NODE, &[&yew], 1);
+        if has_caught_up {
+            return;
+        }
+    }
+    panic!("the voter still uses its former token: {}", yew.log());
 }
 
 fn rotation_continues_after_the_loss_of_its_command_and_its_leader() {

@@ -13,6 +13,7 @@ use crate::{
 scenarios![
     instances_return_after_a_shutdown_of_all_hosts_once_their_checks_pass,
     host_returns_after_a_power_failure_that_its_own_replica_lacks,
+    removed_host_brings_no_instance_back_after_a_boot,
     majority_prefers_the_failover_to_a_dead_host_and_a_minority_does_not,
     last_resort_answers_if_the_failover_cannot_be_asked,
 ];
@@ -122,6 +123,24 @@ fn host_returns_after_a_power_failure_that_its_own_replica_lacks() {
         watch_name(&[&fir], DB, &[&ash], 1);
         lose_power(&mut ash);
     }
+}
+
+/// The server dies before the gossip key has changed, so the report of the removed host arrives.
+fn removed_host_brings_no_instance_back_after_a_boot() {
+    let mut oak = Site::joined("oak", &[]);
+    let [mut ash, fir] = client_agents(&oak, "");
+    sleep(20);
+    ash.run(&["maint", "-shutdown"]).success();
+    ash.stop();
+    assert_eq!(oak.request(&oak.token("admin"), "DELETE", "/v1/acl/host/dc1/ash", "").0, 200);
+    sleep(1);
+    lose_power(&mut oak);
+    boot(&mut ash);
+    for _ in 0..40 {
+        assert!(!fir.resolve(WEB).contains(&ash.address.to_string()));
+        sleep(1);
+    }
+    assert!(fir.run(&["members", "-status=alive"]).text().contains("ash"));
 }
 
 /// Returns the only servers of two datacenters. Both have an instance for each name in [`WITH_FAILOVER`].
