@@ -42,11 +42,11 @@ pub mod catalog {
         Need, Network, Node, NodeCoordinate, NodeEntry, NodeIdentity, NodeRow, Op, OpError, OpResult,
         Overview, OwnedRight, ParseNetworkError, PermittedCatalog, Policy, Ports, Proxy, Query,
         QueryNotFound, QueryResult, QueryWrite, ReadRules, ReadScope, Refusal, Register, ReplicaRow,
-        ReplicaUpdate, Reply, Restore, Role, RoleWrite, Row, RowKey, RowVerb, SERF_HEALTH, Secret, Service,
-        ServiceAddress, ServiceEntry, ServiceIdentity, ServiceQuery, ServiceRow, Session, SessionCheck,
-        SessionWrite, SetAutopilot, SetCa, Source, Status, Subscribe, Subscription, Table, Tables, Target,
-        Template, Text, Token, TokenError, TokenWrite, Topic, View, VirtualRange, WakeReason, Weights,
-        ZoneSerial, ZoneSettings, ZoneWrite, check_mesh, check_meta, fold,
+        ReplicaUpdate, Reply, Restore, RestoreRule, Role, RoleWrite, Row, RowKey, RowVerb, SERF_HEALTH,
+        Secret, Service, ServiceAddress, ServiceEntry, ServiceIdentity, ServiceQuery, ServiceRow, Session,
+        SessionCheck, SessionWrite, SetAutopilot, SetCa, Source, Status, Subscribe, Subscription, Table,
+        Tables, Target, Template, Text, Token, TokenError, TokenWrite, Topic, View, VirtualRange, WakeReason,
+        Weights, ZoneSerial, ZoneSettings, ZoneWrite, check_mesh, check_meta, fold,
     };
 }
 

@@ -72,7 +72,7 @@ pub use command::apply::{
     Answer, Applied, COMMAND_VERSION, COMMAND_VERSION_MIN, Changes, Command, RESTORED_SERF_HEALTH, Refusal,
     Register, Reply, SERF_HEALTH, Tables, Target, Topic,
 };
-pub use command::restore::Restore;
+pub use command::restore::{Restore, RestoreRule};
 pub use command::txn::{KvOp, Op, OpError, OpResult, RowVerb};
 pub use config_entry::{DnsPolicy, DnsRoute, DnsSplit, DnsTarget, EntryWrite};
 pub use copies::digest::Digester;

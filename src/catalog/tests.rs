@@ -6,6 +6,7 @@ pub(super) mod permitted;
 mod ports;
 mod replica;
 mod restore;
+mod restore_rules;
 mod scaling;
 mod state;
 

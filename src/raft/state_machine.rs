@@ -174,7 +174,8 @@ impl StateMachine {
 
     fn is_large(&self, entries: &[Entry<Types>]) -> bool {
         let may_take_long = |command: &Command| {
-            matches!(command, Command::Restore(Restore::End { .. })) || command.has_shared_cost()
+            matches!(command, Command::Restore(Restore::End { .. } | Restore::EndWith { .. }))
+                || command.has_shared_cost()
         };
         self.bytes_of(entries) >= LARGE_BYTES
             || entries.iter().any(|entry| match &entry.payload {

@@ -16,7 +16,7 @@ use crate::{
     acl::{Operation, Resource, Right},
     command::write::Write,
     fold_key,
-    table::{Distribution, Reader, Record, indexes_in_fields},
+    table::{Distribution, OnRestore, Reader, Record, indexes_in_fields},
 };
 
 /// Lets hosts join. It has only the digest of its secret.
@@ -147,6 +147,7 @@ macro_rules! host_table {
         const VERSION: u32 = 6;
         const READERS: &'static [Reader] = &[Reader::All(Resource::Acl, Operation::Write)];
         const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+        const ON_RESTORE: OnRestore<Self> = OnRestore::Stays;
 
         fn right(&self, _: Operation) -> Option<Right<'_>> {
             Some(Right::new(Resource::Acl, Operation::Write, ""))

@@ -7,7 +7,7 @@ use crate::{
     Catalog, HashMap, Key, Mismatch, Text,
     acl::{Operation, Resource, Right},
     fold_key,
-    table::{ACLS, Distribution, Lookups, Origin, Reader, Record, indexes_in_fields},
+    table::{ACLS, Distribution, Lookups, OnRestore, Origin, Reader, Record, indexes_in_fields},
 };
 
 /// IDs by lower-cased name.
@@ -62,6 +62,7 @@ impl Record for Policy {
         to_replicas: None,
         from_primary: Some(|it, _| if is_reserved(it.id) { Origin::Builtin } else { Origin::Primary }),
     };
+    const ON_RESTORE: OnRestore<Self> = OnRestore::GoesBack;
 
     fn check(&self, _: &Catalog) -> Result<(), Mismatch> {
         Ok(())
@@ -73,6 +74,7 @@ impl Record for Role {
     type Lookups = ByName;
     const DISTRIBUTION: Distribution<Self> =
         Distribution { to_replicas: None, from_primary: Some(|_, _| Origin::Primary) };
+    const ON_RESTORE: OnRestore<Self> = OnRestore::GoesBack;
 
     fn check(&self, catalog: &Catalog) -> Result<(), Mismatch> {
         catalog.check_links(&self.links, &[])
@@ -83,6 +85,7 @@ impl Record for AuthMethod {
     acl_table!(name: Text, Read);
     type Lookups = ();
     const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+    const ON_RESTORE: OnRestore<Self> = OnRestore::GoesBack;
 
     fn check(&self, _: &Catalog) -> Result<(), Mismatch> {
         Ok(())
@@ -93,6 +96,7 @@ impl Record for BindingRule {
     acl_table!(id: Uuid, Read);
     type Lookups = ();
     const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+    const ON_RESTORE: OnRestore<Self> = OnRestore::GoesBack;
 
     fn check(&self, catalog: &Catalog) -> Result<(), Mismatch> {
         catalog.check_auth_method(&self.auth_method)
@@ -111,6 +115,9 @@ impl Record for Token {
             false => Origin::Primary,
         }),
     };
+    // Hosts and programs have obtained these tokens themselves, by a join or a login.
+    const ON_RESTORE: OnRestore<Self> =
+        OnRestore::StaysIf(|token| token.host.is_some() || !token.auth_method.is_empty());
 
     fn check(&self, catalog: &Catalog) -> Result<(), Mismatch> {
         catalog.check_links(&self.links, &self.roles)?;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Answer, Catalog, Command, Mismatch, Refusal, Secret, Table, Text,
     config_entry::ConfigEntry,
-    table::{Distribution, Reader, Record, Stored, indexes_in_fields},
+    table::{Distribution, OnRestore, Reader, Record, Stored, indexes_in_fields},
 };
 use crate::{
     acl::{Operation, Resource, Right},
@@ -82,6 +82,8 @@ impl Record for CaRoots {
     const VERSION: u32 = 5;
     const READERS: &'static [Reader] = &[Reader::Everyone];
     const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+    // The snapshot has already received the authority that `restore_ca` has chosen.
+    const ON_RESTORE: OnRestore<Self> = OnRestore::GoesBack;
 
     fn key(&self) {}
 
@@ -115,6 +117,7 @@ impl Record for CaState {
     const VERSION: u32 = 5;
     const READERS: &'static [Reader] = &[Reader::All(Resource::Operator, Operation::Write)];
     const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+    const ON_RESTORE: OnRestore<Self> = OnRestore::GoesBack;
 
     fn key(&self) {}
 

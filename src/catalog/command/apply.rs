@@ -281,6 +281,7 @@ impl Command {
                 rows.iter().map(Row::command_version).max().unwrap_or(2)
             }
             Command::Restore(Restore::Begin { .. } | Restore::End { .. } | Restore::GiveUp) => 2,
+            Command::Restore(Restore::EndWith { .. }) => crate::RestoreRule::VERSION,
             Command::SetDatacenterId(_) => 3,
             Command::Acl(write) => write.version(),
             Command::SetCa(_) => 5,

@@ -8,7 +8,7 @@ use crate::{
     AnyRecord, Catalog, Key, Mismatch, Row,
     acl::{Operation, Resource, Right},
     fold_key,
-    table::{Distribution, Lookups, Origin, Reader, Record, ToReplicas, indexes_in_fields},
+    table::{Distribution, Lookups, OnRestore, Origin, Reader, Record, ToReplicas, indexes_in_fields},
 };
 
 /// An entry of the kind `service-intentions`.
@@ -40,6 +40,7 @@ impl Record for ConfigEntry {
         }),
         from_primary: Some(|_, _| Origin::Primary),
     };
+    const ON_RESTORE: OnRestore<Self> = OnRestore::GoesBack;
 
     fn key(&self) -> (EntryKind, Key) {
         (self.kind(), fold_key(&self.name))
@@ -65,6 +66,7 @@ impl Record for IntentionsEntry {
     const READERS: &'static [Reader] = &[Reader::Each(Resource::Intention)];
     const DISTRIBUTION: Distribution<Self> =
         Distribution { to_replicas: None, from_primary: Some(|_, _| Origin::Primary) };
+    const ON_RESTORE: OnRestore<Self> = OnRestore::GoesBack;
 
     fn key(&self) -> Key {
         fold_key(&self.0.name)
@@ -99,7 +101,8 @@ impl ConfigEntry {
 }
 
 impl AnyRecord {
-    pub(crate) fn config_entry(&self) -> Option<&ConfigEntry> {
+    #[doc(hidden)]
+    pub fn config_entry(&self) -> Option<&ConfigEntry> {
         match self {
             AnyRecord::ConfigEntries(entry) => Some(entry),
             AnyRecord::Intentions(entry) => Some(&entry.0),

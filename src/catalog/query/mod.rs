@@ -15,7 +15,9 @@ use uuid::Uuid;
 
 use super::{
     Answer, Catalog, Key, Map, Mismatch, Refusal, fold_key,
-    table::{AnyRecord, Distribution, Lookups, Reader, Record, RecordKey, ToReplicas, indexes_in_fields},
+    table::{
+        AnyRecord, Distribution, Lookups, OnRestore, Reader, Record, RecordKey, ToReplicas, indexes_in_fields,
+    },
 };
 use crate::{
     Text,
@@ -167,6 +169,7 @@ impl Record for Query {
         }),
         from_primary: None,
     };
+    const ON_RESTORE: OnRestore<Self> = OnRestore::StaysIf(|query| query.session.is_some());
 
     fn key(&self) -> Uuid {
         self.id

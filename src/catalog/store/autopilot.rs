@@ -8,7 +8,7 @@ use crate::{
     Catalog, Mismatch, Text,
     acl::{Operation, Resource, Right},
     command::write::Write,
-    table::{Distribution, Reader, Record, indexes_in_fields},
+    table::{Distribution, OnRestore, Reader, Record, indexes_in_fields},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +59,7 @@ impl Record for Autopilot {
     const VERSION: u32 = 2;
     const READERS: &'static [Reader] = &[Reader::All(Resource::Operator, Operation::Read)];
     const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+    const ON_RESTORE: OnRestore<Self> = OnRestore::GoesBack;
 
     fn key(&self) {}
 

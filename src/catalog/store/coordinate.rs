@@ -10,7 +10,7 @@ use crate::{
     acl::{Operation, Resource, Right},
     command::write::Write,
     fold, fold_key,
-    table::{Distribution, Reader, Record, RecordKey, Stored},
+    table::{Distribution, OnRestore, Reader, Record, RecordKey, Stored},
 };
 
 /// A position in a space in which distances are round-trip times, in seconds.
@@ -59,6 +59,7 @@ impl Record for NodeCoordinate {
     const VERSION: u32 = 2;
     const READERS: &'static [Reader] = &[Reader::Each(Resource::Node)];
     const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+    const ON_RESTORE: OnRestore<Self> = OnRestore::Stays;
 
     fn key(&self) -> (Key, Text) {
         (fold_key(&self.node), self.segment.clone())

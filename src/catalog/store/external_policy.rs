@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Catalog, Mismatch, Network,
     acl::{Operation, Resource, Right},
-    table::{Distribution, Reader, Record, indexes_in_fields},
+    table::{Distribution, OnRestore, Reader, Record, indexes_in_fields},
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -29,6 +29,7 @@ impl Record for ExternalPolicy {
     const VERSION: u32 = 9;
     const READERS: &'static [Reader] = &[Reader::All(Resource::Operator, Operation::Read)];
     const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+    const ON_RESTORE: OnRestore<Self> = OnRestore::GoesBack;
 
     fn key(&self) {}
 

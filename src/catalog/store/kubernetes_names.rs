@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Catalog, Key, Mismatch, Text,
     acl::{Operation, Resource, Right},
-    table::{Distribution, Reader, Record, indexes_in_fields},
+    table::{Distribution, OnRestore, Reader, Record, indexes_in_fields},
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -29,6 +29,7 @@ impl Record for KubernetesName {
     const VERSION: u32 = 7;
     const READERS: &'static [Reader] = &[Reader::Each(Resource::Service)];
     const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+    const ON_RESTORE: OnRestore<Self> = OnRestore::Stays;
 
     fn key(&self) -> Key {
         self.name.clone()

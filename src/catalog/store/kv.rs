@@ -248,7 +248,7 @@ impl Write<'_> {
         Ok(true)
     }
 
-    fn put_entry(&mut self, mut entry: Entry, former: Option<&Entry>) {
+    pub(crate) fn put_entry(&mut self, mut entry: Entry, former: Option<&Entry>) {
         let index = self.index();
         entry.created = index;
         if let Some(former) = former {
@@ -272,7 +272,7 @@ impl Write<'_> {
         self.touch(Table::Kv, [Topic::Kv(key)]);
     }
 
-    fn remove_entry(&mut self, key: &Blob) {
+    pub(crate) fn remove_entry(&mut self, key: &Blob) {
         if self.delete_entry(key) {
             let index = self.index();
             self.catalog.kv.tombstones.insert(key.clone(), index);

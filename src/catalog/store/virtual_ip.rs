@@ -13,7 +13,7 @@ use crate::{
     command::write::Write,
     config_entry::EntryKind,
     fold, fold_key,
-    table::{Distribution, Lookups, Reader, Record, ToReplicas, indexes_in_fields},
+    table::{Distribution, Lookups, OnRestore, Reader, Record, ToReplicas, indexes_in_fields},
 };
 
 /// Key of the tagged address in which responses contain the virtual address.
@@ -116,6 +116,7 @@ impl Record for VirtualPool {
     const VERSION: u32 = 5;
     const READERS: &'static [Reader] = &[Reader::All(Resource::Operator, Operation::Read)];
     const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+    const ON_RESTORE: OnRestore<Self> = OnRestore::Stays;
 
     fn key(&self) {}
 
@@ -153,6 +154,7 @@ impl Record for VirtualAddress {
         }),
         from_primary: None,
     };
+    const ON_RESTORE: OnRestore<Self> = OnRestore::Stays;
 
     fn key(&self) -> Key {
         fold_key(&self.service)

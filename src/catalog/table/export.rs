@@ -123,7 +123,7 @@ impl Export {
 }
 
 impl AnyRecord {
-    fn origin(&self, catalog: &Catalog) -> Origin {
+    pub(super) fn origin(&self, catalog: &Catalog) -> Origin {
         with_type!(AnyRecord, self, it => R::DISTRIBUTION.from_primary.map_or(Origin::Local, |of| of(it, catalog)))
     }
 }

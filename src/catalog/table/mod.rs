@@ -8,6 +8,7 @@ mod list;
 #[cfg(test)]
 pub(super) mod note;
 mod released;
+mod restore;
 mod rights;
 
 use std::{ops::Deref, sync::Arc};
@@ -23,6 +24,7 @@ pub use export::Export;
 pub use list::{AnyRecord, RecordKey, TABLES, Table};
 use list::{Listed, with_type};
 pub use released::{ACLS, RELEASED_VERSION};
+pub(super) use restore::OnRestore;
 pub(super) use rights::Reader;
 
 /// Declares the table of a type of records. Nothing has a default, so that a new table must decide each point.
@@ -39,6 +41,7 @@ pub trait Record: Clone + PartialEq + 'static {
     /// All kinds of rights that [`Record::right`] returns for reading. A record with another one is never readable.
     const READERS: &'static [Reader];
     const DISTRIBUTION: Distribution<Self>;
+    const ON_RESTORE: OnRestore<Self>;
 
     fn key(&self) -> Self::Key;
 
@@ -195,7 +198,7 @@ pub(super) fn replicated() -> impl Iterator<Item = &'static Declaration> + Clone
 
 /// Returns the version of the newest table or command.
 pub(super) const fn newest_version() -> u32 {
-    let (mut newest, mut tables) = (crate::access::WITH_HOST_CHANGES, TABLES);
+    let (mut newest, mut tables) = (crate::RestoreRule::VERSION, TABLES);
     while let [table, rest @ ..] = tables {
         (newest, tables) = (if table.version > newest { table.version } else { newest }, rest);
     }

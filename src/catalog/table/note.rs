@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AnyRecord, Distribution, Origin, Reader, Record, RecordKey, ToReplicas, indexes_in_fields};
+use super::{
+    AnyRecord, Distribution, OnRestore, Origin, Reader, Record, RecordKey, ToReplicas, indexes_in_fields,
+};
 use crate::{
     Catalog, Command, Mismatch, Text,
     acl::{Operation, Resource, Right},
@@ -36,6 +38,7 @@ impl Record for Note {
         }),
         from_primary: Some(|_, _| Origin::Primary),
     };
+    const ON_RESTORE: OnRestore<Self> = OnRestore::GoesBack;
 
     fn key(&self) -> Text {
         self.service.clone()
