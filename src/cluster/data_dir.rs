@@ -27,6 +27,8 @@ const FORMAT_PREFIX: &str = "lictor data ";
 const VERSION: u32 = 1;
 /// The default directory for backups, inside the data directory.
 pub const BACKUPS_DIRECTORY: &str = "backups";
+/// The directory of the default audit log. A server writes that log only if the directory exists.
+pub const DEFAULT_AUDIT_DIRECTORY: &str = "default-audit";
 /// The key and the certificate of an invited agent.
 pub const INVITED_CERTIFICATE_FILE: &str = "agent.pem";
 /// Name of the file with the key and the certificate that an invited agent has for HTTPS.

@@ -191,6 +191,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     super::dns::transfer::apply(&mut top, config.server, &mut config.agent.reloadable.dns);
     super::services::kubernetes::check(&mut top, config, flags.validate);
     super::cluster::backup::complete(&mut top, config);
+    super::security::audit::complete(&mut top, config);
     super::cluster::external_checks::check(&mut top, config);
     let agent = &config.agent;
     let has_listener =

@@ -52,6 +52,24 @@ fn assert_commands_find(folder: &Path, count: usize) {
 }
 
 #[test]
+fn search_for_a_key_finds_the_deletions_of_its_prefixes() {
+    require!("jq");
+    let lines = |objects: &[&str]| {
+        String::from_iter(objects.iter().map(|object| format!("{{\"objects\":[{object}]}}\n")))
+    };
+    let found = lines(&[
+        r#"{"key":"app/","recurse":"true"}"#,
+        r#"{"recurse":"true"}"#,
+        r#"{"verb":"delete-tree","key":"ap"}"#,
+    ]);
+    let others = lines(&[r#"{"key":"app/"}"#, r#"{"key":"db/","recurse":"true"}"#, r#"{"node":"oak"}"#]);
+    let folder = Folder::new();
+    folder.write("audit.log", &(others + &found));
+    let command = include_str!("../../docs/audit.md").lines().find(|line| line.starts_with("jq ")).unwrap();
+    assert_eq!(run(piped("sh").args(["-c", command]).current_dir(&folder)).success(), found);
+}
+
+#[test]
 fn short_write_leaves_no_part_of_a_line() {
     require!("jq");
     if !is_own_process(&[]) {

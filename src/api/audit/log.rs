@@ -22,7 +22,7 @@ use super::{
     queue::{Now, Priority, Queue},
 };
 use lictor_io::{
-    clock,
+    clock, disk,
     mutex::lock,
     problems::Code,
     supervisor::{Job, Supervisor},
@@ -35,6 +35,9 @@ pub struct Settings {
     pub file: LogFileSettings,
     /// Rate of the lines for denied requests.
     pub denied_per_sec: u32,
+    /// Set only for the default log: the free disk space that it leaves. Its faults are notes, and never prevent a start.
+    #[doc(hidden)]
+    pub spared_bytes: Option<u64>,
 }
 
 /// The audit log of an agent. It is off until [`AuditLog::configure`] turns it on.
@@ -57,6 +60,8 @@ pub struct Prepared {
 #[derive(Default)]
 struct State {
     settings: Option<Settings>,
+    /// The settings of the current file if it is the default log. They remain for its last lines after the log is turned off.
+    default_log: Option<Settings>,
     queue: Queue,
     /// The file that replaces the current one.
     next_file: Option<LogFile>,
@@ -94,6 +99,9 @@ impl AuditLog {
         let current = lock(&self.state).settings.clone().map(|current| current.file);
         let new = settings.as_ref().map(|new| &new.file).filter(|new| current.as_ref() != Some(*new));
         let open = |file: &LogFileSettings| {
+            if settings.as_ref().is_some_and(Settings::is_default) {
+                return Ok(LogFile::new_private(file.clone()));
+            }
             LogFile::open_private(file.clone(), clock::utc()).map_err(|error| {
                 let (path, expected) = (file.path.display(), "a file that this agent may write and own");
                 format!("lictor.audit.file: cannot open {path}: {error}; expected {expected}")
@@ -119,6 +127,10 @@ impl AuditLog {
         }
         if let Some(settings) = &settings {
             state.queue.denied_per_sec = settings.denied_per_sec.into();
+            if state.default_log.is_some() && !settings.is_default() {
+                state.queue.forget_recent_loss();
+            }
+            state.default_log = Some(settings.clone()).filter(Settings::is_default);
         }
         self.is_on.store(settings.is_some(), Relaxed);
         state.next_file = file.or(state.next_file.take());
@@ -154,12 +166,15 @@ impl AuditLog {
 
     /// Writes the lines until `stop` is cancelled. Then it writes the remaining ones, and a last line.
     pub async fn run(self: Arc<Self>, supervisor: Supervisor, stop: CancellationToken) {
-        let writing = supervisor.job(Code::AuditLogNotSaved);
-        let completeness = supervisor.job(Code::AuditLinesMissing);
+        let problems = [Code::AuditLogNotSaved, Code::AuditLinesMissing].map(|code| supervisor.job(code));
+        let notes = [Code::DefaultAuditIncomplete; 2].map(|code| supervisor.job(code));
         let mut writer = Writer::default();
         while stop.run_until_cancelled(self.wait_for_work(&writer)).await.is_some() {
             let had_error = writer.error.is_some();
-            writer = self.write(writer, &writing, &completeness).await;
+            let is_default = lock(&self.state).default_log.is_some();
+            let (jobs, unused) = if is_default { (&notes, &problems) } else { (&problems, &notes) };
+            unused.iter().for_each(Job::succeeded);
+            writer = self.write(writer, jobs).await;
             if let Some(error) = writer.error.as_ref().filter(|_| !had_error) {
                 tracing::error!(error, "failed to write the audit log; will retry");
             }
@@ -168,7 +183,7 @@ impl AuditLog {
         if writer.file.is_some() || !lock(&self.state).queue.is_idle() {
             // This makes the sync due.
             writer.unsynced_since = clock::now().checked_sub(SYNC_INTERVAL);
-            if let Some(error) = self.write(writer, &writing, &completeness).await.error {
+            if let Some(error) = self.write(writer, &problems).await.error {
                 tracing::error!(error, "the last lines of the audit log are lost");
             }
         }
@@ -190,18 +205,20 @@ impl AuditLog {
     }
 
     /// Makes one attempt to write the waiting lines, and reports its result.
-    async fn write(self: &Arc<Self>, mut writer: Writer, writing: &Job, completeness: &Job) -> Writer {
+    async fn write(self: &Arc<Self>, mut writer: Writer, [writing, completeness]: &[Job; 2]) -> Writer {
         let (mut lines, next_file, ends_file) = {
             let mut state = lock(&self.state);
             (state.queue.take(now()), state.next_file.take(), take(&mut state.ends_file))
         };
+        let default_log = lock(&self.state).default_log.clone();
         let log = self.clone();
         let mut work = spawn_blocking(move || {
             if let Some(file) = next_file {
                 writer.replace(file, ends_file);
             }
             let count = lines.len();
-            writer.error = writer.write(&mut lines).err().map(|error| error.to_string());
+            let space = default_log.map_or(Ok(()), |settings| settings.check_space(&lines));
+            writer.error = space.and_then(|()| writer.write(&mut lines)).err().map(|error| error.to_string());
             log.written.add((count - lines.len()) as u64);
             lock(&log.state).queue.finish(lines, writer.error.clone());
             writer
@@ -223,6 +240,24 @@ impl AuditLog {
             let writer = writer.unwrap_or_default();
             writing.report(&writer.error.as_ref().map_or(Ok(()), Err));
             return writer;
+        }
+    }
+}
+
+impl Settings {
+    fn is_default(&self) -> bool {
+        self.spared_bytes.is_some()
+    }
+
+    /// Fails if these lines would use disk space that the log must leave.
+    fn check_space(&self, lines: &VecDeque<String>) -> io::Result<()> {
+        let bytes: u64 = lines.iter().map(|line| line.len() as u64 + 1).sum();
+        let free = self.file.path.parent().and_then(disk::free_bytes);
+        match free.zip(self.spared_bytes) {
+            Some((free, spared)) if bytes > free.saturating_sub(spared) => {
+                Err(io::Error::other("the remaining disk space is left to the catalog"))
+            }
+            _ => Ok(()),
         }
     }
 }

@@ -132,6 +132,11 @@ impl Queue {
         self.lines.is_empty() && self.unreported.is_none() && self.recent.is_none()
     }
 
+    /// Ends the report of missing lines, because they belong to another log.
+    pub fn forget_recent_loss(&mut self) {
+        self.recent = None;
+    }
+
     /// Returns why lines were left out recently.
     pub fn recent_loss(&mut self, now: Instant) -> Option<String> {
         self.recent.take_if(|(_, last)| *last + PROBLEM_TIME <= now);

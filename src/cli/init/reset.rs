@@ -59,6 +59,7 @@ const AGENT_FILES: &[&str] = &[
     "copy-seen",
     "datacenter",
     "datacenters",
+    "default-audit",
     "first-server",
     "from-consul",
     "health-report",

@@ -31,8 +31,8 @@ use lictor_admission::{
     restore::{ORIGINAL_FILE, TAKE_OVER_FILE},
 };
 use lictor_catalog::{HostRole, Invitation, Secret, check_host_name};
-use lictor_cluster::data_dir::BACKUPS_DIRECTORY;
 use lictor_cluster::data_dir::DataDir;
+use lictor_cluster::data_dir::{BACKUPS_DIRECTORY, DEFAULT_AUDIT_DIRECTORY};
 use lictor_io::{atomic_file, random};
 use lictor_rpc::{HostAction, HostResponse, Joined};
 
@@ -164,6 +164,7 @@ impl Setup {
                     ORIGINAL_FILE,
                     TAKE_OVER_FILE,
                     BACKUPS_DIRECTORY,
+                    DEFAULT_AUDIT_DIRECTORY,
                 ]
                 .iter()
                 .any(|name| path.ends_with(name))
@@ -336,6 +337,9 @@ impl Setup {
         } else if let Origin::Invited(line) = &self.origin {
             // These servers may have other ports than this agent.
             atomic_file::write_json(&self.layout.data.join(SERVERS_FILE), &line.servers)?;
+        }
+        if joined.role != HostRole::Client {
+            atomic_file::create_directory(&self.layout.data.join(DEFAULT_AUDIT_DIRECTORY))?;
         }
         self.write(AUTHORITY, authorities)?;
         let no_tokens = KeptTokens::default();

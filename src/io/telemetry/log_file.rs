@@ -96,6 +96,12 @@ impl LogFile {
         LogFile { settings, json, is_private: false, current: None, checked: DateTime::UNIX_EPOCH }
     }
 
+    /// Works like [`LogFile::new`], for lines of JSON that only the owner may read.
+    #[doc(hidden)]
+    pub fn new_private(settings: LogFileSettings) -> LogFile {
+        LogFile { is_private: true, ..LogFile::new(settings, true) }
+    }
+
     /// Appends a line. Before that, the file is replaced if it is too large or too old.
     ///
     /// # Errors

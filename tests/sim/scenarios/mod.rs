@@ -9,6 +9,7 @@ mod clones;
 mod consul_snapshot;
 mod corrections;
 mod datacenters;
+mod default_audit;
 mod departures;
 mod early_images;
 mod example;
@@ -79,6 +80,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     consul_snapshot::SCENARIOS,
     corrections::SCENARIOS,
     datacenters::SCENARIOS,
+    default_audit::SCENARIOS,
     departures::SCENARIOS,
     early_images::SCENARIOS,
     example::SCENARIOS,
