@@ -46,8 +46,8 @@ struct Inner {
     /// The gossip pool, through which members are pinged. Without it, no member responds.
     pool: Option<Pool>,
     reconciler: Mutex<MemberReconciler>,
-    /// Notified when an operator has confirmed failures.
-    confirmed_by_operator: Notify,
+    /// Notified when an operator has confirmed failures, or a member must be compared again.
+    has_work: Notify,
     /// When this server last tried to hand its leadership over.
     handed_over_at: Mutex<Option<Instant>>,
 }
@@ -79,7 +79,7 @@ impl MemberSync {
             own: name,
             pool,
             reconciler: Mutex::new(reconciler),
-            confirmed_by_operator: Notify::new(),
+            has_work: Notify::new(),
             handed_over_at: Mutex::default(),
         }))
     }
@@ -88,8 +88,14 @@ impl MemberSync {
     /// number.
     pub fn confirm(&self, name: Option<&str>) -> usize {
         let confirmed = lock(&self.0.reconciler).confirm(name);
-        self.0.confirmed_by_operator.notify_one();
+        self.0.has_work.notify_one();
         confirmed
+    }
+
+    /// Compares a member with the catalog now. `name` is in lower case.
+    pub fn recheck(&self, name: Key) {
+        lock(&self.0.reconciler).retry(name);
+        self.0.has_work.notify_one();
     }
 
     /// Returns the lower-case names of members that do not respond but are not confirmed as failed.
@@ -170,7 +176,7 @@ impl MemberSync {
                         self.hand_over(term);
                     }
                 }
-                () = self.0.confirmed_by_operator.notified() => {}
+                () = self.0.has_work.notified() => {}
                 _ = nodes.changed() => {}
                 // The restored snapshot may lack this server.
                 _ = replaced.changed() => recheck_at = now(),

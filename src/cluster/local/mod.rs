@@ -14,6 +14,7 @@
 //! - `listeners`: the ports of this host's programs
 //! - `anti_entropy`, `sync_loop`: comparison with the catalog, and the task that writes the differences
 //! - `schedule`, `own_writes`: when everything is compared; confirmed writes that a server has not applied yet
+//! - `repair`: the early comparison after a deregistration through the catalog
 
 mod anti_entropy;
 mod blocked;
@@ -25,6 +26,7 @@ mod recent;
 mod refusals;
 mod registrations;
 mod registry;
+mod repair;
 mod schedule;
 mod state;
 mod sync_loop;

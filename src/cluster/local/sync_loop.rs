@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -18,6 +18,7 @@ use super::{
     refusals::Item,
     registrations::Registrations,
     registry::change::Change,
+    repair::{Repairs, has_loss},
     schedule::{Outcome, Schedule},
     state::State,
     write_token::WriteToken,
@@ -28,7 +29,7 @@ use lictor_catalog::{
     Watcher, fold,
 };
 use lictor_check::CheckUpdate;
-use lictor_io::problems::Code;
+use lictor_io::{pace::QUICK, problems::Code};
 use lictor_rpc::{Attribution, CallError};
 
 /// Interval at which services that are critical for too long are removed.
@@ -76,6 +77,10 @@ impl SyncState {
 }
 
 impl Registrations {
+    fn is_invited(&self) -> bool {
+        self.cluster.rpc().connector().tls.as_ref().is_some_and(|tls| tls.is_invited())
+    }
+
     /// Compares the registrations with the catalog and writes the differences.
     ///
     /// A client agent compares with its node cache. Before a full comparison it refreshes the cache, which
@@ -84,8 +89,8 @@ impl Registrations {
     async fn sync(&self, mut scope: Scope, sync: &mut SyncState) -> Outcome {
         let (mut outcome, mut servers_reachable) = (Outcome::Written, true);
         let (raft, client) = (self.cluster.raft(), self.cluster.client());
-        let is_starting = now() < *sync.started.get_or_insert_with(now) + INVITED_START_TIME
-            && self.cluster.rpc().connector().tls.as_ref().is_some_and(|tls| tls.is_invited());
+        let is_starting =
+            now() < *sync.started.get_or_insert_with(now) + INVITED_START_TIME && self.is_invited();
         if sync.was_cut_off {
             scope = Scope::Everything;
         }
@@ -351,11 +356,13 @@ pub fn run(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let blocked = Blocked::new(&registrations);
+        let losses = Notify::new();
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
             () = leaving.cancelled() => {}
-            () = anti_entropy_loop(&registrations, &blocked) => {}
+            () = anti_entropy_loop(&registrations, &blocked, &losses) => {}
+            () = report_losses(&registrations, &losses), if registrations.is_invited() => {}
             () = blocked.check_tokens() => {}
         }
         drop(blocked);
@@ -364,10 +371,11 @@ pub fn run(
     })
 }
 
-async fn anti_entropy_loop(registrations: &Registrations, blocked: &Blocked<'_>) {
+async fn anti_entropy_loop(registrations: &Registrations, blocked: &Blocked<'_>, losses: &Notify) {
     let Registrations { cluster, state, .. } = registrations;
     let job = cluster.supervisor().job(Code::RegistrationsNotSynced);
     let (mut schedule, mut sync) = (Schedule::new(now()), SyncState::default());
+    let mut repairs = Repairs::default();
     let mut changed = state.changes.subscribe();
     let next_restore = || match cluster.raft() {
         Some(raft) => raft.subscribe(vec![Topic::Everything]),
@@ -393,10 +401,17 @@ async fn anti_entropy_loop(registrations: &Registrations, blocked: &Blocked<'_>)
                 state.lock().local.refusals.repeat_all(now());
                 schedule = Schedule::new(now());
             }
-            () = &mut node_replaced => {
+            () = losses.notified() => {
+                schedule.by(repairs.plan(now(), fastrand::f64()));
+                continue;
+            }
+            reason = &mut node_replaced => {
                 node_replaced = Box::pin(own_node_replaced(cluster));
                 state.lock().local.refusals.repeat_all(now());
-                schedule.servers_changed(now(), fastrand::f64(), cluster.member_count());
+                // Each repair creates the node again, which must not shorten the backoff.
+                if reason == WakeReason::Replacement || !repairs.is_active(now()) {
+                    schedule.servers_changed(now(), fastrand::f64(), cluster.member_count());
+                }
                 continue;
             }
             // A restored snapshot may lack the registrations of this agent.
@@ -456,7 +471,7 @@ async fn anti_entropy_loop(registrations: &Registrations, blocked: &Blocked<'_>)
 
 /// Returns a future that completes when the node of this agent may have lost its registrations: when it is created again
 /// after a removal, or when the whole catalog or replica is replaced.
-fn own_node_replaced(cluster: &Cluster) -> impl Future<Output = ()> + Send {
+fn own_node_replaced(cluster: &Cluster) -> impl Future<Output = WakeReason> + Send {
     let (source, name): (_, Key) = (cluster.read_source(), fold(&cluster.identity().node_name).into());
     let mut watcher = Watcher::new(source, vec![Topic::Node(name.clone())]);
     let created = move || source.catalog().node(&name).map(|entry| entry.node().created);
@@ -464,9 +479,33 @@ fn own_node_replaced(cluster: &Cluster) -> impl Future<Output = ()> + Send {
     async move {
         while watcher.changed().await == WakeReason::Change {
             if created().is_some_and(|created| Some(created) != former) {
-                return;
+                return WakeReason::Change;
             }
         }
+        WakeReason::Replacement
+    }
+}
+
+/// Signals each time that the catalog loses registrations of this agent. It never returns.
+async fn report_losses(registrations: &Registrations, losses: &Notify) {
+    let Registrations { cluster, state, .. } = registrations;
+    let name: Key = fold(&cluster.identity().node_name).into();
+    let topics = vec![Topic::Node(name.clone()), Topic::NodeChecks(name.clone())];
+    let mut watcher = Watcher::new(cluster.read_source(), topics);
+    let read_node = || match cluster.replica() {
+        Some(replica) => replica.received_node(&name),
+        None => cluster.read_source().catalog().node(&name).cloned(),
+    };
+    let mut current = read_node();
+    loop {
+        let reason = watcher.changed().await;
+        let former = std::mem::replace(&mut current, read_node());
+        // A replaced catalog causes a comparison anyway.
+        let former = former.filter(|_| reason == WakeReason::Change);
+        if former.is_some_and(|former| has_loss(&former, current.as_deref(), &state.lock().local)) {
+            losses.notify_one();
+        }
+        tokio::time::sleep(QUICK).await;
     }
 }
 

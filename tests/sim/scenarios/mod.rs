@@ -49,6 +49,7 @@ mod read_replicas;
 mod refusals;
 mod remote_requests;
 mod removals;
+mod repairs;
 mod repeated_setup;
 mod replicas;
 mod restarts;
@@ -121,6 +122,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     refusals::SCENARIOS,
     remote_requests::SCENARIOS,
     removals::SCENARIOS,
+    repairs::SCENARIOS,
     repeated_setup::SCENARIOS,
     replicas::SCENARIOS,
     restarts::SCENARIOS,

@@ -7,7 +7,9 @@ use uuid::Uuid;
 
 use super::{Replica, ReplicaData, position};
 use crate::replica::retention::{RETENTION_TIME, Retention};
-use lictor_catalog::{Catalog, Command, Digester, Key, SERF_HEALTH, Status, Subscribe, Target, Topic, fold};
+use lictor_catalog::{
+    Catalog, Command, Digester, Key, NodeEntry, SERF_HEALTH, Status, Subscribe, Target, Topic, fold,
+};
 
 impl Replica {
     /// Publishes the received rows, with this agent's own registrations if they may be newer. Without rows, only a
@@ -49,6 +51,11 @@ impl Replica {
         if copy.has_own_changes {
             self.own_node_changed(&mut copy);
         }
+    }
+
+    /// Returns a node as the servers have sent it, without the changes of this agent.
+    pub(crate) fn received_node(&self, name: &str) -> Option<Arc<NodeEntry>> {
+        self.data().received.node(name).cloned()
     }
 
     /// Publishes the replica without these instances of this agent.
