@@ -50,6 +50,7 @@ mod state;
 mod tokens;
 pub mod watch;
 mod write_error;
+mod write_events;
 
 pub use client::{ClientAgent, node_cache::NodeCache};
 pub use clock::{now, unix_nanos};

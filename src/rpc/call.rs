@@ -42,6 +42,7 @@ use super::{
     rows::{NodeResponse, Rows},
     sender::Sender,
     servers::{Address, Servers},
+    write_event::SharedEvents,
 };
 use lictor_catalog::{Command, NodeCoordinate, Reply, Secret, Text};
 use lictor_io::{backoff::Backoff, mutex::lock};
@@ -393,6 +394,18 @@ impl Client {
                 .unary(dispatch::STREAMS, Kind::Read, PEER_WAIT, &StreamList { version, proxies: None })
                 .await
         })
+    }
+
+    /// Sends events to the server at this address, or asks for its events. This may be repeated.
+    #[doc(hidden)]
+    pub fn share_events(
+        &self,
+        address: SocketAddr,
+        request: SharedEvents,
+    ) -> BoxFuture<'_, Result<SharedEvents, CallError>> {
+        Box::pin(
+            async move { self.at(address).unary(dispatch::EVENTS, Kind::Read, PEER_WAIT, &request).await },
+        )
     }
 
     /// Asks the server at this address to repeat a probe.

@@ -44,6 +44,7 @@ pub const TOKEN: &str = "/lictor.agents.v1/Token";
 pub const SIGN: &str = "/lictor.agents.v1/Sign";
 pub const DESCRIBE: &str = "/lictor.agents.v1/Describe";
 pub const STREAMS: &str = "/lictor.agents.v1/ProxyStreams";
+pub const EVENTS: &str = "/lictor.agents.v1/ShareEvents";
 pub const PROBE: &str = "/lictor.agents.v1/Probe";
 pub const PROBLEMS: &str = "/lictor.agents.v1/Problems";
 pub const REPORT: &str = "/lictor.agents.v1/Report";
@@ -70,8 +71,8 @@ pub fn answer(
     request: Request<Incoming>,
     tasks: &TaskTracker,
 ) -> Pending<Response<Body>> {
-    if let Err(reason) =
-        permission.check(matches!(request.uri().path(), DESCRIBE | FOLLOW | PROBE | REPORT | STREAMS))
+    if let Err(reason) = permission
+        .check(matches!(request.uri().path(), DESCRIBE | EVENTS | FOLLOW | PROBE | REPORT | STREAMS))
     {
         return Box::pin(std::future::ready(Status::permission_denied(reason).into_http()));
     }
@@ -106,6 +107,9 @@ pub fn answer(
         STREAMS => unary(request, move |known: StreamList| {
             Box::pin(std::future::ready(Ok(handler.proxy_streams(known.version))))
         }),
+        EVENTS => {
+            unary(request, move |received| Box::pin(std::future::ready(Ok(handler.share_events(received)))))
+        }
         PROBE => unary(request, move |request| handler.clone().probe(request)),
         PROBLEMS => unary(request, move |report| {
             Box::pin(std::future::ready(handler.problems(report).map(|()| Empty {})))

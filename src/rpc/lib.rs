@@ -52,6 +52,7 @@ mod sender;
 mod servers;
 #[cfg(test)]
 mod tests;
+mod write_event;
 
 pub use agent_tls::{ANY_SERVER, AgentTls};
 pub use ask::{Unanswered, Wait, ask_all, ask_any};
@@ -80,3 +81,4 @@ pub use replica::{ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, pack_ro
 pub use replica_connection::ReplicaStream;
 pub use rows::Rows;
 pub use servers::Address;
+pub use write_event::{Actor, SharedEvents, WriteEvent};

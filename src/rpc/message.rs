@@ -20,6 +20,7 @@ use super::{
     probe::{ProbeRequest, ProbeResponse},
     problem::{Problem, ProblemReport},
     replica::{ReplicaParts, ReplicaRequest},
+    write_event::SharedEvents,
 };
 use lictor_catalog::{
     AclRefusal, AclRow, COMMAND_VERSION, CaRoots, Command, Denied, DnsTarget, NodeCoordinate, NodeEntry,
@@ -94,6 +95,12 @@ pub trait Handler: Send + Sync + 'static {
     /// Returns the proxies that have a stream to this server, unless the list has the version `known`.
     fn proxy_streams(&self, _known: Uuid) -> StreamList {
         StreamList::default()
+    }
+
+    /// Stores the events of another server, and returns those that it has asked for.
+    #[doc(hidden)]
+    fn share_events(&self, _received: SharedEvents) -> SharedEvents {
+        SharedEvents::default()
     }
 
     /// Repeats a probe that has failed at the leader.

@@ -1,7 +1,7 @@
 //! The operation with which the leader of the primary datacenter removes a host. `lictor remove`, `lictor reset`, the deletion of
 //! a host's token and the end of an ephemeral host all use it. It can be repeated, because it skips a host that is removed.
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 
 use crate::{context::Context, decide::join::withdrawn_node};
 use lictor_catalog::{
@@ -10,15 +10,16 @@ use lictor_catalog::{
 };
 use lictor_cluster::{EndsQuorum, Exit, Server, Voter, WriteError, may_go};
 use lictor_gossip::Status;
-use lictor_rpc::responds;
+use lictor_rpc::{Actor, responds};
 
 /// Who wants a removal.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Initiator {
+pub enum Initiator<'a> {
     /// The host itself, or the leader for an ephemeral host. Its agent has stopped.
     Host,
     Operator {
         is_forced: bool,
+        actor: &'a Actor,
     },
 }
 
@@ -40,7 +41,7 @@ pub async fn remove(
     context: &Context,
     server: &Server,
     command: Command,
-    initiator: Initiator,
+    initiator: Initiator<'_>,
 ) -> Result<Reply, RemovalError> {
     let catalog = server.raft().catalog();
     let Some((token, host)) = revoked_token(&catalog, &command) else {
@@ -49,7 +50,7 @@ pub async fn remove(
 
     // Check that the datacenter can do without a server. The next check waits for this write, so that it sees the result.
     let mut _turn = None;
-    if host.is_server && initiator == (Initiator::Operator { is_forced: false }) {
+    if host.is_server && matches!(initiator, Initiator::Operator { is_forced: false, .. }) {
         _turn = Some(server.removal_turn().await);
         let voters = voters(context, server, host).await;
         if host.is_for_replication && voters.iter().any(|voter| voter.is_going && voter.responds) {
@@ -59,15 +60,25 @@ pub async fn remove(
     }
 
     // Make an ephemeral host permanent, so that the gossip key changes at once. A full disk must not prevent the removal.
-    if host.is_ephemeral && initiator != Initiator::Host {
-        let host = Some(HostIdentity { is_ephemeral: false, ..host.clone() }.into());
-        let rows = vec![AclRow::Token(Token { host, ..token.clone() }.into())];
-        let write = AclWrite::Copy { deleted: Vec::new(), rows };
-        let _key_changes_later = server.propose_as_leader(Command::Acl(write)).await;
-    }
+    let would_succeed = || Catalog::clone(&catalog).apply(command.clone()).0.is_ok();
+    let changes_key = host.is_ephemeral && initiator != Initiator::Host && would_succeed();
+    let make_permanent = async {
+        if changes_key {
+            let host = Some(HostIdentity { is_ephemeral: false, ..host.clone() }.into());
+            let rows = vec![AclRow::Token(Token { host, ..token.clone() }.into())];
+            let write = AclWrite::Copy { deleted: Vec::new(), rows };
+            let _key_changes_later = server.raft().propose(Command::Acl(write)).await;
+        }
+    };
 
-    // Revoke the token, and free the name. A server that may still run stays a member until it is out of Raft.
-    let reply = server.propose_as_leader(command).await?;
+    // Revoke the token. Raft queues both writes in this order without waiting, so that they normally share a log entry.
+    let actor = if let Initiator::Operator { actor, .. } = initiator { Some(actor) } else { None };
+    let expected = server.write_events().expect_removal(host, actor);
+    let ((), reply) = join(make_permanent, server.propose_as_leader(command)).await;
+    expected.finish_write(&reply);
+    let reply = reply?;
+
+    // Free the name. A server that may still run stays a member until it is out of Raft.
     let node = withdrawn_node(&catalog, context.datacenter(), &token.secret).filter(|_| reply.is_ok());
     if let Some(node) = node.filter(|_| !host.is_server || initiator == Initiator::Host) {
         free_name(context, server, node).await;

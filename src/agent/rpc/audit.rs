@@ -257,6 +257,10 @@ impl Handler for AuditedHandler {
         self.inner.proxy_streams(known)
     }
 
+    fn share_events(&self, received: lictor_rpc::SharedEvents) -> lictor_rpc::SharedEvents {
+        self.inner.share_events(received)
+    }
+
     fn probe(self: Arc<Self>, request: lictor_rpc::ProbeRequest) -> Response<lictor_rpc::ProbeResponse> {
         self.inner.clone().probe(request)
     }

@@ -139,6 +139,10 @@ impl rpc::Handler for RpcHandler {
         self.server.proxy_streams().list(known)
     }
 
+    fn share_events(&self, received: rpc::SharedEvents) -> rpc::SharedEvents {
+        self.server.write_events().receive(received)
+    }
+
     fn probe(self: Arc<Self>, request: rpc::ProbeRequest) -> Pending<Result<rpc::ProbeResponse, Failure>> {
         Box::pin(async move { Ok(self.server.external_checks().repeat(&request).await) })
     }

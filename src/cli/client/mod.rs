@@ -580,7 +580,8 @@ impl Client {
         *message.uri_mut() = self.uri(request)?;
         let headers = message.headers_mut();
         headers.insert(HOST, self.host.clone());
-        if let Some(token) = self.renewed_token.borrow().as_ref().or(self.token.as_ref()) {
+        let administrator = self.administrator.as_ref().filter(|_| request.is_for_administrator);
+        if let Some(token) = administrator.or(self.renewed_token.borrow().as_ref()).or(self.token.as_ref()) {
             headers.insert("x-consul-token", token.clone());
         }
         self.authorization.iter().for_each(|value| drop(headers.insert("authorization", value.clone())));

@@ -31,6 +31,8 @@ pub struct Request {
     query: Vec<Pair>,
     body: Bytes,
     pub deadline: Duration,
+    /// Whether the request uses `admin.token`, if this host has it and the user has chosen no token.
+    pub is_for_administrator: bool,
     progress: Cell<Option<Progress>>,
 }
 
@@ -63,6 +65,7 @@ impl Request {
             query: Vec::new(),
             body: Bytes::new(),
             deadline: DEADLINE,
+            is_for_administrator: false,
             progress: Cell::new(None),
         }
     }
@@ -90,6 +93,10 @@ impl Request {
     pub fn show_progress(self, progress: Progress) -> Request {
         self.progress.set(Some(progress));
         self
+    }
+
+    pub fn for_administrator(self) -> Request {
+        Request { is_for_administrator: true, ..self }
     }
 
     pub fn deadline(mut self, deadline: Duration) -> Request {

@@ -1,16 +1,19 @@
 //! `lictor events`: prints what has happened recently, and continues with new events.
 
-use std::time::Duration;
+use std::{collections::VecDeque, time::Duration};
 
 use clap::Args;
 use serde_json::Value;
 
-use super::past_events::PastEvents;
+use super::{
+    past_events::PastEvents,
+    write_events::{self, field, print},
+};
 use crate::{
     child::Interrupt,
     client::{Client, ClientError, Request},
     failure::{Failure, Outcome, ResultExt},
-    output::{print_error, print_exact, print_line},
+    output::print_error,
 };
 
 #[derive(Args)]
@@ -29,6 +32,10 @@ pub struct Events {
 const WAIT: Duration = Duration::from_secs(300);
 /// Pause before the next request if the agent does not respond. It may be restarting.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// Interval at which `-follow` reads the events of the servers.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// Maximum number of printed events of the servers that are remembered. Those that no server has listed for longest are forgotten.
+const KNOWN_MAX: usize = 4096;
 
 pub async fn events(mut client: Client, arguments: Events) -> Outcome {
     let mut interrupt = Interrupt::listen();
@@ -48,19 +55,35 @@ async fn print_events(client: &mut Client, arguments: &Events) -> Outcome {
         }
         return arguments.past.print(client, is_json).await;
     }
-    // Time of the last printed event.
-    let (mut index, mut printed) = (0, String::new());
+    let (of_agent, index) = read_after(client, 0, "").await.context("Error reading events")?;
+    let of_servers = write_events::read_or_warn(client).await;
+    let mut waiting = of_servers.iter().peekable();
+    for event in &of_agent {
+        while let Some(earlier) = waiting.next_if(|other| field(other, "Time") <= field(event, "Time")) {
+            print(earlier, is_json)?;
+        }
+        print(event, is_json)?;
+    }
+    waiting.try_for_each(|event| print(event, is_json))?;
+    if !arguments.follow {
+        return Ok(());
+    }
+    let printed = of_agent.last().map_or("", |event| field(event, "Time"));
+    tokio::select! {
+        outcome = follow_agent(client, index, printed.into(), is_json) => outcome,
+        outcome = follow_servers(client, &of_servers, is_json) => outcome,
+    }
+}
+
+/// Prints the new events of the agent. `printed` is the time of the last printed one.
+async fn follow_agent(client: &Client, mut index: u64, mut printed: String, is_json: bool) -> Outcome {
     loop {
         match read_after(client, index, &printed).await {
             Ok((events, new_index)) => {
-                events.iter().try_for_each(|event| {
-                    if is_json { print_exact(event) } else { print_line(line(event)) }
-                })?;
+                events.iter().try_for_each(|event| print(event, is_json))?;
                 index = new_index;
-                let last = events.last().and_then(|event| event["Time"].as_str());
-                printed = last.map_or(printed, String::from);
+                printed = events.last().map_or(printed, |event| field(event, "Time").into());
             }
-            Err(error) if printed.is_empty() => return Err(error).context("Error reading events"),
             Err(error) => {
                 let pause = RETRY_PAUSE.as_secs();
                 print_error(format_args!("Error reading events: {error}; retry in {pause}s"));
@@ -69,9 +92,22 @@ async fn print_events(client: &mut Client, arguments: &Events) -> Outcome {
                 index = 0;
             }
         }
-        if !arguments.follow {
-            return Ok(());
+    }
+}
+
+/// Prints the new events of the servers. Errors are not printed, because the agent's own events report an outage.
+async fn follow_servers(client: &Client, printed: &[Value], is_json: bool) -> Outcome {
+    let mut known = VecDeque::from_iter(printed.iter().map(|event| event["ID"].clone()));
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        for event in write_events::read(client).await.unwrap_or_default() {
+            match known.iter().position(|id| *id == event["ID"]) {
+                Some(position) => drop(known.remove(position)),
+                None => print(&event, is_json)?,
+            }
+            known.push_front(event["ID"].clone());
         }
+        known.truncate(KNOWN_MAX);
     }
 }
 
@@ -89,9 +125,4 @@ async fn read_after(client: &Client, index: u64, printed: &str) -> Result<(Vec<V
     };
     events.retain(is_new);
     Ok((events, response.index))
-}
-
-fn line(event: &Value) -> String {
-    let text = |key: &str| event[key].as_str().unwrap_or_default();
-    format!("{}  {:<8}  {}", text("Time"), text("Status"), text("Text"))
 }

@@ -7,3 +7,4 @@ pub mod monitor;
 mod past_events;
 pub mod status;
 pub mod version;
+mod write_events;

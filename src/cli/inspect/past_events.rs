@@ -1,9 +1,12 @@
 //! `lictor events` with `-service`, `-node` or `-since`: prints changes from the history that the servers keep.
 
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::history::{describe_gap, parse_time, print_reading};
+use super::{
+    history::{describe_gap, parse_time, print_reading},
+    write_events::{self, field},
+};
 use crate::{
     client::{Client, Request},
     failure::{Outcome, ResultExt},
@@ -73,6 +76,18 @@ impl PastEvents {
             print_error(format_args!("The history begins at {} UTC.", pages[0].since.utc().format("%F %T")));
         }
 
+        let is_wanted = |event: &Value| {
+            let has_name = |key, name: &Option<String>| {
+                name.iter().all(|name| name.eq_ignore_ascii_case(field(event, key)))
+            };
+            let time = field(event, "Time");
+            has_name("Service", &service)
+                && has_name("Node", &self.node)
+                && since.is_none_or(|since| *since.to_string() <= *time)
+                && until.is_none_or(|until| *time <= *until.to_string())
+        };
+        let mut writes = write_events::read_or_warn(client).await.into_iter().filter(is_wanted).peekable();
+
         // A server of 0.1.0 does not select by time.
         let is_selected =
             |event: &&HistoryEvent| Some(event.time) >= since && until.is_none_or(|it| event.time <= it);
@@ -81,9 +96,13 @@ impl PastEvents {
             while let Some(gap) = gaps.next_if(|gap| gap.from <= event.time) {
                 print_gap(gap, is_json)?;
             }
+            while let Some(write) = writes.next_if(|write| *field(write, "Time") <= *event.time.to_string()) {
+                write_events::print(&write, is_json)?;
+            }
             if is_json { print_exact(json!(event)) } else { print_line(line(event)) }?;
         }
-        gaps.try_for_each(|gap| print_gap(gap, is_json))
+        gaps.try_for_each(|gap| print_gap(gap, is_json))?;
+        writes.try_for_each(|write| write_events::print(&write, is_json))
     }
 }
 

@@ -31,7 +31,7 @@ use super::{
     voters_task::VotersTask,
 };
 use crate::agreed_date::AgreedDate;
-use crate::{proxy_streams::ProxyStreams, tokens::acls::AclSettings};
+use crate::{proxy_streams::ProxyStreams, tokens::acls::AclSettings, write_events::WriteEvents};
 use lictor_catalog::{ANONYMOUS, Subscribe, VirtualRange};
 use lictor_gossip::Members;
 use lictor_io::{
@@ -45,6 +45,7 @@ use lictor_raft::{Leadership, Raft};
 #[derive(Clone)]
 pub struct Duties {
     pub date: AgreedDate,
+    pub write_events: WriteEvents,
     pub member_sync: MemberSync,
     pub expiry: ExpiryTask,
     pub voters: VotersTask,
@@ -108,6 +109,7 @@ impl Duties {
             acls,
             from_primary: None,
             date: AgreedDate::default(),
+            write_events: WriteEvents::default(),
             authority: Arc::default(),
             virtual_range: Arc::default(),
             entries: Arc::default(),
@@ -139,7 +141,8 @@ impl Duties {
                     }
                     Role::Leader { term } => {
                         let term = Term::supervised(raft.clone(), term, self.supervisor.clone())
-                            .with_date(self.date.clone());
+                            .with_date(self.date.clone())
+                            .with_events(self.write_events.clone());
                         self.lead(&raft, &term, &members, &ready, &ended).await;
                     }
                 }

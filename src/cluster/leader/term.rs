@@ -2,7 +2,7 @@
 
 use std::{mem::discriminant, sync::Arc};
 
-use crate::agreed_date::AgreedDate;
+use crate::{agreed_date::AgreedDate, write_events::WriteEvents};
 use lictor_catalog::{Catalog, Command, Key, Reply, Subscribe, Subscription, Topic, fold};
 use lictor_io::{
     driver::Driver,
@@ -22,6 +22,8 @@ pub struct Term {
     /// Receives the result of each write, so that no duty can fail unnoticed.
     writes: Job,
     date: AgreedDate,
+    /// Receives the locks that the duties end.
+    events: Option<WriteEvents>,
 }
 
 impl Term {
@@ -37,11 +39,16 @@ impl Term {
             writes: supervisor.job(Code::LeaderWritesFail),
             supervisor,
             date: AgreedDate::default(),
+            events: None,
         }
     }
 
     pub(crate) fn with_date(self, date: AgreedDate) -> Term {
         Term { date, ..self }
+    }
+
+    pub(crate) fn with_events(self, events: WriteEvents) -> Term {
+        Term { events: Some(events), ..self }
     }
 
     /// Returns whether the clocks of a majority agree with a current reading of this one.
@@ -94,7 +101,11 @@ impl Term {
     /// [`ProposeError::NoLeader`] if this leadership has ended. The next leader then decides again.
     pub async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
         let kind = discriminant(&command);
+        let expected = self.events.as_ref().map(|events| events.expect(&self.raft.catalog(), &command, None));
         let result = self.raft.propose_in(self.number, command).await;
+        if let Some(expected) = expected {
+            expected.finish(result.as_ref());
+        }
         // Servers of an older version are no fault.
         let is_fault = |error: &&_| !matches!(error, ProposeError::NoLeader | ProposeError::Unsupported);
         let error = result.as_ref().err().filter(is_fault).map(ToString::to_string);

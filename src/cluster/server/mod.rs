@@ -6,6 +6,7 @@
 //! - `departure`, `operator`, `quorum`: changes of the leader and of the Raft configuration
 //! - `first_contact`: the pause of a server that may be an old image
 //! - `read_replica`: the warning of a read replica that votes
+//! - `share_events`: copies the events about destructive writes between the servers
 //! - `sign`, `signing`, `sign_limit`: the certificate authority of the service mesh
 //! - `status`, `health`, `reports`, `absences`, `metrics`: what operators see
 //! - `poll`, `survey`, `survey_task`: comparison with the other servers, for clocks and for the streams of proxies
@@ -26,6 +27,7 @@ pub(crate) mod poll;
 pub(crate) mod quorum;
 mod read_replica;
 pub(super) mod reports;
+mod share_events;
 mod sign;
 mod sign_limit;
 mod signing;
@@ -225,6 +227,7 @@ impl Server {
         tasks.spawn_boxed(self.duties.clone().run(raft, leadership, members, ready, stop.clone()));
         tasks.spawn_boxed(self.clone().join_datacenter(stop.clone()));
         spawn_until(tasks, stop, self.clone().compare_with_others());
+        spawn_until(tasks, stop, self.clone().share_events());
         spawn_until(tasks, stop, self.clone().identify());
         spawn_until(tasks, stop, self.clone().watch_first_contact());
     }

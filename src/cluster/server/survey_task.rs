@@ -144,7 +144,7 @@ impl Server {
     }
 
     /// Returns the Raft configuration, with the addresses that gossip knows.
-    fn current_peers(&self) -> Vec<lictor_raft::Server> {
+    pub(super) fn current_peers(&self) -> Vec<lictor_raft::Server> {
         let members = server_members(&self.members.borrow(), &self.identity.datacenter);
         let mut servers = self.raft.servers();
         for lictor_raft::Server { peer, .. } in &mut servers {

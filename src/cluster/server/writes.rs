@@ -12,10 +12,10 @@ use crate::{
     tokens::resolver::TokenScope,
     write_error::WriteError,
 };
-use lictor_catalog::{Authorization, Command, Denied, Refusal, Reply, Secret, Subscribe};
+use lictor_catalog::{Authorization, Command, Denied, Refusal, Reply, Secret, Subscribe, fold_key};
 use lictor_io::task::{LongWork, spawn};
 use lictor_raft::ProposeError;
-use lictor_rpc::{Attribution, CallError};
+use lictor_rpc::{Actor, Attribution, CallError};
 
 /// Maximum number of attempts to write a command. An attempt fails if another write changes the needed rights after
 /// their check.
@@ -84,7 +84,14 @@ impl Server {
             Some(authorization) => {
                 let host = authorization.token().host.as_ref();
                 let is_agent = host.is_some_and(|host| host.datacenter == self.identity.datacenter);
-                self.propose_checked(command, &authorization, is_agent).await
+                let node = host.filter(|_| is_agent).map(|host| fold_key(&host.node));
+                let missing_node = node.filter(|node| self.raft.catalog().node(node).is_none());
+                let reply = self.propose_checked(command, &authorization, is_agent, None).await?;
+                // An agent that registers its node again cannot add `serfHealth` itself.
+                if let Some(node) = missing_node {
+                    self.duties.member_sync.recheck(node);
+                }
+                Ok(reply)
             }
             None => self.propose_as_leader(command).await,
         }
@@ -100,7 +107,22 @@ impl Server {
         command: Command,
         authorization: &'a Authorization,
     ) -> BoxFuture<'a, Result<Reply, WriteError>> {
-        self.propose_checked(command, authorization, false)
+        self.propose_checked(command, authorization, false, None)
+    }
+
+    /// Works like [`Server::propose_permitted`], and names the client in the events of the command. `authorization` is `None`
+    /// without access control.
+    #[doc(hidden)]
+    pub fn propose_for_client<'a>(
+        &'a self,
+        command: Command,
+        authorization: Option<&'a Authorization>,
+        actor: &'a Actor,
+    ) -> BoxFuture<'a, Result<Reply, WriteError>> {
+        match authorization {
+            Some(authorization) => self.propose_checked(command, authorization, false, Some(actor)),
+            None => self.propose_unchecked(command, Some(actor)),
+        }
     }
 
     /// `is_agent` says whether an agent of this datacenter sends the command with the token of its host.
@@ -109,6 +131,7 @@ impl Server {
         command: Command,
         authorization: &'a Authorization,
         is_agent: bool,
+        actor: Option<&'a Actor>,
     ) -> BoxFuture<'a, Result<Reply, WriteError>> {
         Box::pin(async move {
             for _ in 0..CHECKS_MAX {
@@ -129,7 +152,7 @@ impl Server {
                     Command::Kv(_) => command.clone(),
                     _ => Command::Permitted { command: Box::new(command.clone()), rights },
                 };
-                match self.propose_as_leader(checked).await? {
+                match self.propose_unchecked(checked, actor).await? {
                     Err(Refusal::OtherRights) => {}
                     reply => return Ok(reply),
                 }
@@ -139,14 +162,27 @@ impl Server {
     }
 
     /// Writes a command to the catalog if this server leads. Rights are not checked.
-    pub fn propose_as_leader(&self, mut command: Command) -> BoxFuture<'_, Result<Reply, WriteError>> {
+    pub fn propose_as_leader(&self, command: Command) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        self.propose_unchecked(command, None)
+    }
+
+    fn propose_unchecked<'a>(
+        &'a self,
+        mut command: Command,
+        actor: Option<&'a Actor>,
+    ) -> BoxFuture<'a, Result<Reply, WriteError>> {
         Box::pin(async move {
             let (summary, start) = (self.write_durations.of(&command), now());
             let _turn = self.external_checks.keep_results(&mut command).await?;
             let reply = match command.has_shared_cost() {
                 true => self.propose_in_turn(command).await?,
                 false => match self.check_cost(&command) {
-                    Ok(()) => self.raft.propose(command).await?,
+                    Ok(()) => {
+                        let expected = self.write_events().expect(&self.raft.catalog(), &command, actor);
+                        let result = self.raft.propose(command).await;
+                        expected.finish(result.as_ref());
+                        result?
+                    }
                     Err(refusal) => Err(refusal),
                 },
             };

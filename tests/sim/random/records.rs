@@ -1,4 +1,4 @@
-//! The rules for the backups and the audit logs of agents that go through faults.
+//! The rules for the backups, the events and the audit logs of agents that go through faults.
 
 use std::fs;
 
@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::{clients::Kept, watch::Watch};
 use crate::{
     exceptions::Exception,
+    simulator::now,
     support::{run, security::ROOT},
     world::{Host, World},
 };
@@ -35,6 +36,29 @@ pub fn check_backups(world: &mut World) {
             let file = world.hosts[at].data().join("backups").join(name);
             run(&mut world.cli(at, &["snapshot", "inspect", file.to_str().unwrap()])).success();
             Ok(())
+        });
+    }
+}
+
+/// Deletes a prefix in each datacenter, and checks its event.
+pub fn delete_and_check_events(world: &mut World) {
+    for datacenter in world.datacenters() {
+        let prefix = format!("deleted-{}/", now());
+        let api = world.api(world.servers(&datacenter)[0]);
+        world.wait("a recursive deletion", |_| {
+            api.put(&format!("/v1/kv/{prefix}key"), "1")?;
+            api.send("DELETE", &format!("/v1/kv/{prefix}?recurse"), "")
+        });
+        check_event(world, &datacenter, &prefix);
+    }
+}
+
+/// Checks that each server of a datacenter names the token that has deleted a prefix.
+pub fn check_event(world: &mut World, datacenter: &str, prefix: &str) {
+    for at in world.servers(datacenter) {
+        world.wait("the event of a deletion", |world| {
+            let events = world.api(at).get("/v1/operator/events?stale")?.to_string();
+            events.contains(&format!("'{prefix}' was deleted (token ")).then_some(()).ok_or(events)
         });
     }
 }

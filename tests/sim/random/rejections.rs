@@ -16,7 +16,7 @@ use super::{
     model::Suspension,
     parents::check_parents_of,
     policy,
-    records::{check_audit_logs, check_backups},
+    records::{check_audit_logs, check_backups, check_event},
     repeats, replicas, reports, services,
     setup::Setup,
     sizes::Sizes,
@@ -95,6 +95,7 @@ const CASES: &[Case] = &[
         trial.world.api(0).put("/v1/kv/other", "1").unwrap();
         check_kept(trial.world, &[unwritten_key()]);
     }),
+    ("the event of a deletion", |trial| check_event(trial.world, PRIMARY, "never/")),
     ("a line for each confirmed write", |trial| {
         check_audit_logs(trial.world, &trial.watch, &[unwritten_key()])
     }),

@@ -167,6 +167,7 @@ impl Trial<'_> {
         check_histories(world, faults);
         if self.setup.has_records {
             records::check_backups(world);
+            records::delete_and_check_events(world);
             records::check_audit_logs(world, &self.watch, &kept);
         }
         check_sizes(world, &sizes);

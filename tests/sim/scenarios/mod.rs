@@ -70,6 +70,7 @@ mod verdicts;
 mod wary_hosts;
 mod wire;
 mod without_quorum;
+mod write_events;
 
 pub const ALL: &[&[crate::runner::Scenario]] = &[
     audit::SCENARIOS,
@@ -141,4 +142,5 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     two_sets::SCENARIOS,
     wary_hosts::SCENARIOS,
     without_quorum::SCENARIOS,
+    write_events::SCENARIOS,
 ];

@@ -28,7 +28,7 @@ use lictor_cluster::{
     local::{Cause, Change, ChangeError, Owner, Unknown},
     own_request::TOKEN_HEADER,
 };
-use lictor_rpc::{Accessor, Failure};
+use lictor_rpc::{Accessor, Actor, Failure};
 
 /// Maximum number of attempts to change registrations. An attempt fails if another change affects the needed rights
 /// after their check.
@@ -320,11 +320,13 @@ impl Call {
     /// # Errors
     /// If the caller lacks a right. A transaction is rejected with [`Refusal::Txn`] instead.
     pub async fn propose(&self, command: Command) -> Result<Reply, HttpError> {
-        let cluster = &self.api.cluster;
-        let Some(authorization) = &self.authorization else {
-            return Ok(cluster.require_server()?.propose_as_leader(command).await?);
-        };
-        Ok(cluster.require_server()?.propose_permitted(command, authorization).await?)
+        let server = self.api.cluster.require_server()?;
+        Ok(server.propose_for_client(command, self.authorization.as_ref(), &self.actor()).await?)
+    }
+
+    /// Returns the caller, as the events about destructive writes name it.
+    pub(crate) fn actor(&self) -> Actor {
+        Actor { accessor: self.authorization.as_ref().map(Accessor::of), host: self.caller.node.clone() }
     }
 
     /// Works like [`Call::propose`]. A command that revokes the token of a host removes that host. Unless `is_forced` or
@@ -337,7 +339,8 @@ impl Call {
         };
         self.check_command(&command)?;
         let is_forced = is_forced || self.query.has("force");
-        Box::pin(remove(&context, server, command, Initiator::Operator { is_forced })).await.map_err(
+        let actor = &self.actor();
+        Box::pin(remove(&context, server, command, Initiator::Operator { is_forced, actor })).await.map_err(
             |error| match error {
                 RemovalError::Write(error) => error.into(),
                 error => HttpError::new(StatusCode::CONFLICT, error.to_string()),

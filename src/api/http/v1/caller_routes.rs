@@ -98,6 +98,7 @@ impl Source for CallerRoutes {
         let mut request =
             OwnRequest::new(self.uri(path, parameters), &self.call.caller.token).post(body.into());
         request.head.method = method.to_string();
+        request.head.node = self.call.caller.node.clone();
         let response = timeout(time_limit, Box::pin(request.send_here(self))).await;
         let response =
             response.map_err(|_| failed(format!("no response within {} s", time_limit.as_secs())))??;

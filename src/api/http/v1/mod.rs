@@ -56,6 +56,7 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     mesh::dataplane::ROUTES,
     agent::user_events::FIRE_ROUTES,
     explain::ROUTES,
+    operator::events::ROUTES,
     operator::export::ROUTES,
     discovery::health::ROUTES,
     overview::health_history::ROUTES,

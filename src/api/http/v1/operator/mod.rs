@@ -2,6 +2,7 @@
 
 pub(super) mod backup;
 pub(super) mod confirm_failed;
+pub(super) mod events;
 pub(super) mod export;
 mod external_checks;
 pub(super) mod keyring;

@@ -1,0 +1,47 @@
+//! Reads the events that the servers keep about restores, deletions and lost locks, for `lictor events`.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::{
+    client::{Client, ClientError, Request},
+    failure::Outcome,
+    output::{print_error, print_exact, print_line},
+};
+
+/// Time limit for each request. It is short, because the agent's own events are needed most during an outage.
+const SERVER_WAIT: Duration = Duration::from_secs(2);
+
+/// Returns the events, oldest first. If they cannot be read, it says so and returns none.
+pub async fn read_or_warn(client: &Client) -> Vec<Value> {
+    read(client).await.unwrap_or_else(|error| {
+        print_error(format_args!("Restores, deletions and lost locks are left out: {error}"));
+        Vec::new()
+    })
+}
+
+/// Asks the leader, which has the newest events, or else any server. Agents before 0.4.0 have none.
+pub async fn read(client: &Client) -> Result<Vec<Value>, ClientError> {
+    let request = || Request::get("/v1/operator/events").deadline(SERVER_WAIT);
+    let result = match client.read(request().for_administrator()).await {
+        // `admin.token` may be outdated.
+        Err(ClientError::Status(403, _)) => client.read(request().with("stale", "")).await,
+        Err(ClientError::Failed(_) | ClientError::Status(500.., _)) => {
+            client.read(request().for_administrator().with("stale", "")).await
+        }
+        result => result,
+    };
+    if matches!(result, Err(ClientError::Status(404, _))) { Ok(Vec::new()) } else { result }
+}
+
+/// Prints an event of the servers or of the agent.
+pub fn print(event: &Value, is_json: bool) -> Outcome {
+    let [time, status, text] = ["Time", "Status", "Text"].map(|key| field(event, key));
+    if is_json { print_exact(event) } else { print_line(format!("{time}  {status:<8}  {text}")) }
+}
+
+/// Returns a text of an event. All times have the same format, so their order is that of the texts.
+pub fn field<'a>(event: &'a Value, key: &str) -> &'a str {
+    event[key].as_str().unwrap_or_default()
+}
