@@ -17,9 +17,9 @@ use super::{
     wire::{FalseServer, Key, ask, fetch, saved_secrets},
 };
 use crate::{
-    simulator::links::links,
+    simulator::{links::links, seed},
     site::{Site, servers, sleep},
-    support::{fresh_address, run, wait_for},
+    support::{Process, fresh_address, machine, run, wait_for},
 };
 use lictor_catalog::{HOSTS_POLICY, Rotation, RotationStep, Secret};
 use lictor_rpc::{
@@ -45,6 +45,7 @@ scenarios![
     server_without_a_leader_removes_no_ephemeral_host,
     deferred_removal_of_an_ephemeral_host_is_reported,
     refused_revocation_keeps_the_node,
+    failed_removal_leaves_a_host_ephemeral: 0..3,
     revoked_server_keeps_its_node_while_it_votes,
     secondary_server_needs_no_force_to_leave_or_after_it_has_stopped,
     first_server_stores_its_own_token_only_after_the_management_token,
@@ -481,6 +482,31 @@ fn deferred_removal_of_an_ephemeral_host_is_reported() {
     sleep(100);
     let (_, problems) = far.request(&oak.token("admin"), "GET", "/v1/agent/problems", "");
     assert!(problems.contains("ephemeral_hosts_not_removed"), "{problems}");
+}
+
+/// The catalog refuses the first removal, and the server is killed during the second one.
+fn failed_removal_leaves_a_host_ephemeral() {
+    let (mut oak, mut ash) = server_and_host("ash", &["-ephemeral"]);
+    let policy = json!({"Name": "invited-hosts", "Rules": r#"acl = "write""#});
+    oak.administer(&format!("/v1/acl/policy/{HOSTS_POLICY}"), &policy);
+    ash.agent = None;
+    let path = format!("/v1/acl/token/{}", accessor(&oak, &ash));
+    let has_ephemeral_host = |oak: &Site| {
+        oak.request(&oak.token("admin"), "GET", "/v1/acl/hosts", "").1.contains(r#""Ephemeral":true"#)
+    };
+    assert_ne!(oak.request(&ash.token("host"), "DELETE", &path, "").0, 200);
+    assert!(has_ephemeral_host(&oak));
+
+    sleep(30);
+    let host = machine(&oak.address.to_string());
+    host.disk.set_slowness(2000);
+    let command = Process::start(&mut oak.command(&["remove", "ash"]));
+    sleep(1 + seed() % 3);
+    drop(command);
+    oak.agent = None;
+    host.disk.set_slowness(0);
+    oak.restart();
+    assert!(has_ephemeral_host(&oak) || !accepts(&oak, &ash.token("host")));
 }
 
 /// The catalog does not let a token delete itself.
