@@ -191,12 +191,20 @@ impl Shared {
                 "the backups of this restored server stay on its host, because a snapshot has no configuration; set lictor.backup.upload again"
             );
         }
+        let undo = backup::Undo {
+            backups: backups.clone(),
+            cluster: cluster.clone(),
+            free_bytes_min,
+            seed_file: seed_file.clone(),
+        };
+        spawn_until(tasks, stop, undo.start(&server));
+        let http = self.settings.http.clone();
         let numbers = Arc::new(backup::Numbers::open(&server, cluster.members(), self.data_dir.as_deref()));
         spawn_until(tasks, stop, numbers.clone().run(backups.clone(), self.membership.pool.clone()));
         spawn_until(
             tasks,
             stop,
-            backup::Schedule { backups, numbers, cluster, server, free_bytes_min, seed_file }.run(),
+            backup::Schedule { backups, numbers, cluster, server, free_bytes_min, http, seed_file }.run(),
         );
     }
 

@@ -19,6 +19,7 @@ mod configuration;
 mod counters;
 mod elections;
 pub mod encoded;
+mod erasure;
 mod freshness;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
@@ -81,13 +82,14 @@ pub use configuration::{Change, Server};
 pub use counters::Counters;
 pub use elections::election::{ElectionCounts, Timing};
 pub use elections::leadership::Leadership;
+pub use erasure::{Erasure, ErasureHandler, ErasureKind};
 pub use health_journal::{HealthBatch, HealthJournal, Interruption};
 pub use messaging::answer::Connection;
 pub use messaging::network::{NoPeers, Transport};
 pub use peer::{Peer, ServerId};
 pub use snapshots::archive::{
-    ArchiveError, ArchiveForm, ArchiveHead, ArchiveSummary, ArchiveTable, inspect_archive, read_archive,
-    write_archive, write_archive_as,
+    ArchiveError, ArchiveForm, ArchiveHead, ArchiveSummary, ArchiveTable, archive_rows, inspect_archive,
+    read_archive, read_archive_part, write_archive, write_archive_as,
 };
 pub use snapshots::archive_consul::{detect_consul_archive, pack_consul_snapshot, read_consul_archive};
 pub use state_machine::RecentChanges;

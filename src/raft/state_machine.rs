@@ -1,7 +1,7 @@
 //! Applies committed entries to the catalog, publishes the result once for each batch of entries, and wakes
 //! the waiting readers. What a command does is defined in `catalog`.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use ahash::AHashSet;
 use openraft::{
@@ -11,6 +11,7 @@ use openraft::{
 
 use super::{
     Types,
+    erasure::{Candidate, ErasureHandler},
     health_journal::HealthJournal,
     peer::{ServerId, VersionedPeer},
     snapshots::{
@@ -47,7 +48,7 @@ pub struct StateMachine {
 
 /// The rows that were changed last, for agents that have a replica. Clones share their state.
 #[derive(Clone, Default)]
-pub struct RecentChanges(Arc<Mutex<Journal>>, HealthJournal);
+pub struct RecentChanges(Arc<Mutex<Journal>>, HealthJournal, Arc<OnceLock<ErasureHandler>>);
 
 impl RecentChanges {
     /// Returns a lock on the journal. It may contain changes that are not published yet.
@@ -58,6 +59,12 @@ impl RecentChanges {
     /// Returns the changes of health that wait for the history of this server.
     pub fn health(&self) -> &HealthJournal {
         &self.1
+    }
+
+    /// Passes all later restores and large deletions to `handler`. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn on_erasure(&self, handler: ErasureHandler) {
+        self.2.get_or_init(|| handler);
     }
 }
 
@@ -201,7 +208,15 @@ fn apply(catalog: &mut Catalog, recent: &RecentChanges, entries: Vec<Entry<Types
         };
         let (mut rows, mut is_replaced) = (Vec::new(), false);
         let replies = commands.into_iter().map(|command| {
+            let candidate = Candidate::new(catalog, &command);
             let (reply, changes) = catalog.apply(command);
+            if let Some(candidate) = candidate
+                && let Some(handler) = recent.2.get()
+                && let Some(erasure) =
+                    candidate.confirm(catalog, &changes, log_id.leader_id.term, log_id.index)
+            {
+                handler(erasure);
+            }
             // Keys are not in the journal. Writing one must not wait for this lock, which readers may hold for long.
             if !changes.rows.is_empty() || changes.topics.contains(&Topic::Everything) {
                 let mut journal = recent.lock();

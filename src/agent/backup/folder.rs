@@ -13,12 +13,27 @@ use lictor_io::{
     atomic_file::{self, with_path},
     disk,
 };
-use lictor_raft::{ArchiveForm, ArchiveHead, inspect_archive, write_archive_as};
+use lictor_raft::{ArchiveForm, ArchiveHead, inspect_archive, read_archive_part, write_archive_as};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Folder {
     pub directory: PathBuf,
     pub series: Series,
+}
+
+/// The size of a backup on the disk, and after decompression.
+pub struct Size {
+    pub bytes: u64,
+    pub catalog_bytes: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum WriteError {
+    /// The disk lacks at least `missing_bytes`.
+    #[error("{text}")]
+    NoSpace { text: String, missing_bytes: u64 },
+    #[error("{0}")]
+    Other(String),
 }
 
 /// Number of bytes after which the free space is measured again.
@@ -51,20 +66,31 @@ impl Folder {
         self.path(entry).is_file()
     }
 
-    /// Writes a backup and reads it back. Only then does it get its name. Returns its size in bytes.
+    /// Writes a backup and reads it back. Only then does it get its name.
     ///
     /// # Errors
     /// Also if less than `reserve` bytes and twice the size of the catalog would stay free. No incomplete file remains.
     pub fn write(
         &self,
         entry: Entry,
+        content: (&ArchiveHead, &Catalog),
+        reserve: u64,
+    ) -> Result<Size, WriteError> {
+        self.write_as(&self.series.name(entry), content, reserve, verify)
+    }
+
+    /// Works like [`Folder::write`] with any name. `verify` reads the file back, and returns its uncompressed size.
+    pub fn write_as(
+        &self,
+        name: &str,
         (head, catalog): (&ArchiveHead, &Catalog),
         reserve: u64,
-    ) -> Result<u64, String> {
-        atomic_file::create_directory(&self.directory)?;
+        verify: fn(&Path, &ArchiveHead) -> io::Result<u64>,
+    ) -> Result<Size, WriteError> {
+        atomic_file::create_directory(&self.directory).map_err(WriteError::Other)?;
         let unverified = self.hidden("unverified");
         // An agent that was killed may have left this file.
-        atomic_file::remove(&unverified)?;
+        atomic_file::remove(&unverified).map_err(WriteError::Other)?;
         let write = || {
             let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unverified)?;
             let out = ReserveWriter { file: &file, directory: &self.directory, reserve };
@@ -75,11 +101,19 @@ impl Folder {
             let catalog_bytes = verify(&unverified, head)?;
             check_space(&self.directory, reserve.saturating_add(2 * catalog_bytes))?;
             let bytes = file.metadata()?.len();
-            fs::rename(&unverified, self.path(entry)).map(|()| bytes)
+            fs::rename(&unverified, self.directory.join(name)).map(|()| Size { bytes, catalog_bytes })
         };
         let written = write().inspect_err(|_| drop(fs::remove_file(&unverified)));
-        let bytes = written.map_err(with_path(&self.directory))?;
-        atomic_file::sync_directory(&self.directory).map(|()| bytes)
+        let size = written.map_err(|error| {
+            let shortage = error.get_ref().and_then(|inner| inner.downcast_ref::<Shortage>());
+            let missing = shortage.map(|shortage| shortage.needed - shortage.free);
+            let text = with_path(&self.directory)(error);
+            match missing {
+                Some(missing_bytes) => WriteError::NoSpace { text, missing_bytes },
+                None => WriteError::Other(text),
+            }
+        })?;
+        atomic_file::sync_directory(&self.directory).map(|()| size).map_err(WriteError::Other)
     }
 
     /// Deletes all backups except the `keep` newest ones.
@@ -126,7 +160,7 @@ impl Folder {
     }
 
     /// Returns the names of all regular files in the directory.
-    fn names(&self) -> Result<Vec<String>, String> {
+    pub fn names(&self) -> Result<Vec<String>, String> {
         let files = match fs::read_dir(&self.directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             files => files.and_then(Iterator::collect::<io::Result<Vec<_>>>),
@@ -149,10 +183,21 @@ fn verify(path: &Path, head: &ArchiveHead) -> io::Result<u64> {
 
 fn check_space(directory: &Path, needed: u64) -> io::Result<()> {
     let Some(free) = disk::free_bytes(directory).filter(|free| *free < needed) else { return Ok(()) };
-    let (free, needed) = (free >> 20, needed.div_ceil(1 << 20));
-    Err(io::Error::other(format!(
-        "the disk has {free} MiB free; expected at least {needed} MiB after a backup"
-    )))
+    Err(io::Error::other(Shortage { free, needed }))
+}
+
+/// Returns the uncompressed size of an archive in bytes. It verifies the checksums, but needs no memory for the catalog.
+pub fn measure(path: &Path) -> io::Result<u64> {
+    let (_, bytes) = read_archive_part(&mut File::open(path)?, &mut |_| false).map_err(io::Error::other)?;
+    Ok(bytes)
+}
+
+/// The free and the needed bytes of a disk that is too full.
+#[derive(Debug, thiserror::Error)]
+#[error("the disk has {} MiB free; expected at least {} MiB after a backup", .free >> 20, .needed.div_ceil(1 << 20))]
+struct Shortage {
+    free: u64,
+    needed: u64,
 }
 
 /// Writer that fails before it uses the reserve of its disk.
@@ -188,7 +233,7 @@ mod tests {
         let entry = Entry { number: 1, time: DateTime::UNIX_EPOCH };
         let head = ArchiveHead { id: "2-7-1".into(), term: 2, index: 7 };
         fs::write(folder.hidden("unverified"), "left by a killed agent").unwrap();
-        let bytes = folder.write(entry, (&head, &Catalog::default()), 0).unwrap();
+        let bytes = folder.write(entry, (&head, &Catalog::default()), 0).unwrap().bytes;
         assert_eq!(folder.newest(), Ok(Some((entry, bytes))));
         assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
         let path = folder.path(entry);

@@ -4,6 +4,7 @@
 //! schedule ─writes, verifies and deletes─> folder
 //!     ├─next number─> number <─gossip─> the other servers
 //!     └─newest backup─> upload ─runs─> the operator's command
+//! undo ─saves the catalog from before a restore or a large deletion─> undo_folder
 //! ```
 
 mod folder;
@@ -11,9 +12,13 @@ mod name;
 mod number;
 mod schedule;
 mod state;
+mod undo;
+mod undo_folder;
+mod undo_queue;
 mod upload;
 
 pub use number::Numbers;
 pub use schedule::Schedule;
 pub use state::Backups;
+pub use undo::Undo;
 pub use upload::run as run_uploads;

@@ -7,15 +7,18 @@ use std::{
     time::Duration,
 };
 
+use arc_swap::ArcSwap;
 use chrono::SubsecRound;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    folder::Folder,
+    folder::{Folder, Size, WriteError, measure},
     name::{Entry, Series},
     number::{self, Numbers},
     state::{Backups, Last},
+    undo_folder::UndoFolder,
 };
+use lictor_api::http;
 use lictor_catalog::Subscribe;
 use lictor_cluster::{Cluster, Server};
 use lictor_config::backup_settings::{DirectoryMistake, Settings};
@@ -38,6 +41,8 @@ pub struct Schedule {
     pub server: Arc<Server>,
     /// The value of `lictor.free_bytes_min`.
     pub free_bytes_min: u64,
+    /// The settings with `lictor.snapshot_bytes_max`.
+    pub http: Arc<ArcSwap<http::Settings>>,
     /// File that exists while the first server of `lictor init` completes its datacenter. `lictor init -restore` could not
     /// use a backup of that time.
     pub seed_file: Option<PathBuf>,
@@ -75,6 +80,7 @@ impl Schedule {
         let job = self.cluster.supervisor().job(Code::BackupOverdue);
         let (mut settings, mut failures) = (self.backups.settings.subscribe(), 0_u32);
         let directory_job = self.cluster.supervisor().job(Code::BackupDirectoryMisleading);
+        let size_job = self.cluster.supervisor().job(Code::BackupTooLarge);
         let (mut remakes, mut saved_rotation) = (0, 0);
         loop {
             let current = settings.borrow_and_update().clone();
@@ -84,6 +90,7 @@ impl Schedule {
             let Some(current) = current else {
                 self.backups.last.send_replace(None);
                 self.report(&job, None);
+                size_job.succeeded();
                 let _sender_lives_longer = settings.changed().await;
                 continue;
             };
@@ -112,6 +119,7 @@ impl Schedule {
                     RETRIES.pause(failures - 1).min(current.interval)
                 }
             };
+            self.check_size(&size_job);
             tokio::select! {
                 () = sleep(pause) => {}
                 Ok(()) = settings.changed() => {}
@@ -135,12 +143,23 @@ impl Schedule {
         if self.last().is_none_or(|last| last.folder != folder) {
             self.backups.last.send_replace(None);
             let own = folder.clone();
-            let newest = self.on_disk(job, move || own.newest()).await?;
+            let find = move || {
+                let newest = own.newest()?;
+                Ok((newest, newest.and_then(|(entry, _)| measure(&own.path(entry)).ok()).unwrap_or(0)))
+            };
+            let (newest, catalog_bytes) = self.on_disk(job, find).await?;
             self.backups.last.send_replace(newest.map(|(entry, bytes)| {
                 self.numbers.record(entry.number);
                 // A time in the future says nothing about the age, so a backup is due.
                 let age = (clock::utc() - entry.time).to_std().unwrap_or(settings.interval);
-                Last { folder: folder.clone(), entry, bytes, age: (age, Instant::now()), is_deleted: false }
+                Last {
+                    folder: folder.clone(),
+                    entry,
+                    bytes,
+                    catalog_bytes,
+                    age: (age, Instant::now()),
+                    is_deleted: false,
+                }
             }));
         }
         let is_deleted = self.check_presence(job).await?;
@@ -165,6 +184,20 @@ impl Schedule {
         }
         *remakes = if is_deleted { remakes.saturating_add(1) } else { 0 };
         Ok(time_until(settings.interval))
+    }
+
+    /// Reports whether this server would refuse to restore its newest backup.
+    fn check_size(&self, job: &Job) {
+        let bytes = self.last().map_or(0, |last| last.catalog_bytes);
+        let bytes_max = self.http.load().limits.archive_bytes_max;
+        if bytes > bytes_max {
+            job.failed(format_args!(
+                "it has {bytes} bytes after decompression, but lictor.snapshot_bytes_max is {bytes_max}"
+            ));
+            job.escalate();
+        } else {
+            job.succeeded();
+        }
     }
 
     /// Records and returns whether the newest backup was deleted.
@@ -207,12 +240,18 @@ impl Schedule {
             let entry = Entry { number, time: time.trunc_subsecs(0) };
             // Servers that restore the backup read its number from this ID.
             let head = ArchiveHead { id: format!("{term}-{index}-{number}"), term, index };
-            let bytes = folder.write(entry, (&head, &catalog), reserve)?;
+            let Size { bytes, catalog_bytes } = loop {
+                match folder.write(entry, (&head, &catalog), reserve) {
+                    Err(WriteError::NoSpace { missing_bytes, .. })
+                        if UndoFolder::below(&folder).free(missing_bytes) => {}
+                    written => break written.map_err(|error| error.to_string())?,
+                }
+            };
             // If this keeps failing, the next backup reports it.
             if let Err(error) = folder.delete_surplus(keep) {
                 tracing::warn!(error, "failed to delete an old backup");
             }
-            Ok(Last { folder, entry, bytes, age: (Duration::ZERO, start), is_deleted: false })
+            Ok(Last { folder, entry, bytes, catalog_bytes, age: (Duration::ZERO, start), is_deleted: false })
         };
         let last = self.on_disk(job, write).await?;
         self.numbers.record(last.entry.number);

@@ -1,11 +1,11 @@
-//! The settings of backups, and the state that their two tasks share with the API and the metrics.
+//! The settings of backups, and the state that their tasks share with the API and the metrics.
 
 use std::{path::PathBuf, sync::Mutex, time::Duration};
 
 use tokio::{sync::watch, time::Instant};
 
-use super::{folder::Folder, name::Entry};
-use lictor_api::http::{BackupStatus, LastBackup, UploadStatus};
+use super::{folder::Folder, name::Entry, undo_queue::UndoQueue};
+use lictor_api::http::{BackupStatus, LastBackup, UndoState, UploadStatus};
 use lictor_config::backup_settings::Settings;
 use lictor_io::{mutex::lock, telemetry::Metric};
 
@@ -21,6 +21,7 @@ pub struct Backups {
     /// Path of the backup for which the upload command runs, and which it may have moved already.
     pub(super) uploading: Mutex<Option<PathBuf>>,
     pub(super) upload_error: Mutex<Option<String>>,
+    pub(super) undo: Mutex<UndoQueue>,
 }
 
 /// The newest backup.
@@ -29,6 +30,8 @@ pub(super) struct Last {
     pub folder: Folder,
     pub entry: Entry,
     pub bytes: u64,
+    /// Size after decompression. It is 0 if the file could not be read after a restart.
+    pub catalog_bytes: u64,
     /// Its age at an instant. From there on, only the monotonic clock counts.
     pub age: (Duration, Instant),
     /// Whether the file is gone, although the upload command has not moved it.
@@ -54,6 +57,7 @@ impl Backups {
             uploaded: Mutex::default(),
             uploading: Mutex::default(),
             upload_error: Mutex::default(),
+            undo: Mutex::default(),
         }
     }
 
@@ -70,6 +74,12 @@ impl Backups {
             bytes: last.bytes,
         });
         Some(BackupStatus { directory, interval, keep, last, error: lock(&self.error).clone(), upload })
+    }
+
+    /// Returns the state of the undo file for the write that leads to `index`. `applied` is the index of the catalog.
+    pub fn undo_state(&self, index: u64, applied: u64) -> Option<UndoState> {
+        let is_expected = index > applied && self.settings.borrow().is_some();
+        lock(&self.undo).state(index).or(is_expected.then_some(UndoState::Saving))
     }
 
     pub fn metrics(&self) -> Vec<Metric> {

@@ -11,9 +11,9 @@ use crate::{
 };
 use lictor_api::http::{
     About, Agent, AgentEvent, BackupStatus, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Listeners,
-    Member, Pending,
+    Member, Pending, UndoState,
 };
-use lictor_catalog::{Coordinate, Text, View};
+use lictor_catalog::{Coordinate, Subscribe, Text, View};
 use lictor_cluster::local::Cause;
 use lictor_gossip::Kind;
 use lictor_io::task::spawn_blocking;
@@ -58,6 +58,10 @@ impl Agent for Shared {
 
     fn backup(&self) -> Option<BackupStatus> {
         self.settings.backups.status()
+    }
+
+    fn undo_state(&self, index: u64) -> Option<UndoState> {
+        self.settings.backups.undo_state(index, self.cluster.server()?.raft().catalog().index())
     }
 
     fn kubernetes_notes(&self, service: &str) -> Vec<String> {

@@ -13,6 +13,7 @@ use super::backup_status::BackupStatus;
 use super::containers::ExplainedContainer;
 use super::health_history::HealthHistory;
 use super::listeners::Listeners;
+use super::undo_file::UndoState;
 use lictor_catalog::{Coordinate, Text, View};
 use lictor_cluster::local::Cause;
 
@@ -28,6 +29,12 @@ pub trait Agent: Send + Sync + 'static {
 
     /// Returns the state of the scheduled backups. `None` if the agent makes none.
     fn backup(&self) -> Option<BackupStatus> {
+        None
+    }
+
+    /// Returns the state of the undo file for the write that leads to this index of the catalog.
+    #[doc(hidden)]
+    fn undo_state(&self, _index: u64) -> Option<UndoState> {
         None
     }
 

@@ -37,6 +37,7 @@ mod sign_in_codes;
 pub mod status;
 pub(crate) mod transport;
 mod typed_time;
+mod undo_file;
 pub(crate) mod v1;
 
 pub use agent::{
@@ -59,6 +60,7 @@ pub use routing::route_table::clean as clean_path;
 pub use settings::{Limits, Mode, Rates, Settings, UnixSocket, response_header};
 pub use transport::serve::{BindError, Server, UnixError, bind_all};
 pub use typed_time::{ParseTimeError, TypedTime};
-pub use v1::{agent::definition::decode_service, decoders::DECODERS};
+pub use undo_file::{UndoFile, UndoState};
+pub use v1::{agent::definition::decode_service, decoders::DECODERS, discovery::query::query_json};
 #[cfg(any(test, debug_assertions))]
 pub use {filter::fuzz as filter_fuzz, v1::fuzz};

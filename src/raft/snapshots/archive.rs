@@ -124,6 +124,42 @@ fn read(from: &mut dyn Read, bytes_max: u64) -> Result<(ArchiveHead, Catalog), A
     Ok((ArchiveHead::from_meta(&meta), catalog.without_restore()))
 }
 
+/// Verifies the checksums of an archive, and builds a catalog from the rows that `is_wanted` selects. Other rows take no
+/// memory. Also returns the size of the snapshot after decompression.
+///
+/// # Errors
+/// Returns the first error found.
+pub fn read_archive_part(
+    from: &mut dyn Read,
+    is_wanted: &mut dyn FnMut(&Row) -> bool,
+) -> Result<(Catalog, u64), ArchiveError> {
+    let mut from = LimitedReader::new(from, u64::MAX);
+    let mut reader = SnapshotReader::open(&mut from as &mut dyn Read)?;
+    let (_, mut rows) = snapshot::open(&mut reader)?;
+    let wanted = (&mut rows).filter(|row| match row {
+        Ok(Row::Indexes(_)) | Err(_) => true,
+        Ok(row) => is_wanted(row),
+    });
+    let catalog = Catalog::from_rows(wanted).map_err(ArchiveError::from)?;
+    rows.end()?;
+    drop(rows);
+    let bytes = reader.bytes_read;
+    reader.end()?;
+    from.end()?;
+    Ok((catalog, bytes))
+}
+
+/// Returns the rows of an archive one by one. Damage appears only when it is reached, so verify the archive first.
+///
+/// # Errors
+/// If the start of the archive is invalid.
+pub fn archive_rows(
+    from: &mut dyn Read,
+) -> Result<Box<dyn Iterator<Item = Result<Row, ArchiveError>> + '_>, ArchiveError> {
+    let (_, rows) = snapshot::open(SnapshotReader::open(LimitedReader::new(from, u64::MAX))?)?;
+    Ok(Box::new(rows.map(|row| row.map_err(ArchiveError::from))))
+}
+
 /// Reads and validates a whole archive, and returns a summary of its contents.
 ///
 /// # Errors

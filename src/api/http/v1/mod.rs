@@ -4,7 +4,7 @@ mod acl;
 pub(crate) mod agent;
 mod caller_routes;
 pub(crate) mod decoders;
-mod discovery;
+pub(crate) mod discovery;
 mod dns;
 mod explain;
 #[cfg(any(test, debug_assertions))]
@@ -15,6 +15,7 @@ mod overview;
 mod removal;
 mod status;
 pub(crate) mod store;
+mod undo;
 mod unsupported;
 
 use super::routing::Route;

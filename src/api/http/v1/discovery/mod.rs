@@ -5,5 +5,5 @@ pub(super) mod check_copies;
 pub(super) mod coordinate;
 mod failover;
 pub(super) mod health;
-pub(super) mod query;
+pub(crate) mod query;
 pub(super) mod register;

@@ -334,6 +334,13 @@ fn reveals_secret(view: &View, query: &Query) -> bool {
     !query.token.is_empty() && &*query.token != Query::HIDDEN_TOKEN && shows_token(view)
 }
 
+/// Returns a prepared query as the API shows it, including its token.
+pub fn query_json(query: &Query) -> Vec<u8> {
+    let mut json = Json::default();
+    write(&mut json, query, true);
+    json.into_bytes()
+}
+
 /// Writes Consul's type `PreparedQuery`. Missing lists and maps are `null`.
 fn write(json: &mut Json, query: &Query, shows_token: bool) {
     json.object(|json| {

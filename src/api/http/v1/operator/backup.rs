@@ -2,16 +2,22 @@
 
 use crate::http::{
     request::Call,
-    response::{Outcome, Reply},
+    response::{HttpError, Outcome, Reply},
     routing::{Enterprise, Requirement::ReadOwn, Route},
+    v1::undo,
 };
-use lictor_catalog::acl::Resource;
+use lictor_catalog::{acl::Resource, config_entry::to_json};
 
 pub const ROUTES: &[Route] =
     &[Route::get("/v1/agent/backup", ReadOwn(Resource::Agent), |call| Box::pin(backup(call)))
         .rejects(Enterprise::None)];
 
 async fn backup(call: Call) -> Outcome {
+    if let Some(index) = call.query.get("undo") {
+        let invalid = |_| HttpError::bad(format!("Invalid undo {index:?}; expected an index"));
+        let file = undo::find(&call, index.parse().map_err(invalid)?);
+        return Ok(Reply::json(|json| json.raw(&to_json(&file))));
+    }
     let Some(status) = call.api.agent.backup() else { return Ok(Reply::json(|json| json.null())) };
     Ok(Reply::json(|json| {
         json.object(|json| {

@@ -9,6 +9,7 @@ use crate::http::{
     request::{Call, Scope, blocking_query::or_error},
     response::{Body, HttpError, Outcome, Reply, encode},
     routing::{BodyRule, Requirement::Objects, Route},
+    v1::undo,
 };
 use lictor_catalog::{
     Answer, Blob, Command, KvVerb, KvWrite, Refusal, View,
@@ -146,7 +147,11 @@ async fn delete(call: Call) -> Outcome {
 
 async fn propose(call: &Call, write: KvWrite) -> Outcome {
     let applied = call.propose(Command::Kv(write)).await?.map_err(HttpError::not_applied)?;
-    Ok(Reply::flag(applied.answer == Answer::Done))
+    let reply = Reply::flag(applied.answer == Answer::Done);
+    if call.method == Method::DELETE && applied.changed {
+        return Ok(Box::pin(undo::name_file(call, applied.index, reply)).await);
+    }
+    Ok(reply)
 }
 
 fn no_session() -> HttpError {
