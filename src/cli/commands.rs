@@ -15,7 +15,7 @@ use super::{
     inspect::{events, info, monitor, status, version},
     kv::{self, transfer},
     lock,
-    operator::{autopilot, confirm_failed, external_checks, raft, recover, snapshot, usage},
+    operator::{autopilot, confirm_failed, external_checks, partial_restore, raft, recover, snapshot, usage},
     output::OutputFormat,
     prometheus, tls,
     traffic::{config_entry, grpc, intention},
@@ -277,7 +277,10 @@ pub enum Snapshot {
     /// Checks a snapshot and prints what it contains
     #[command(after_help = "Example: lictor snapshot inspect -kvdetails backup.snap")]
     Inspect(snapshot::Inspect),
-    /// Replaces the state of the servers with a snapshot of lictor or of Consul
+    /// Brings back only some keys, a config entry or a prepared query from a snapshot
+    #[command(after_help = "Example: lictor snapshot recover -prefix=app/ backup.snap")]
+    Recover(WithServers<partial_restore::Recover>),
+    /// Restores a snapshot of lictor or of Consul
     #[command(after_help = "Example: lictor snapshot restore backup.snap")]
     Restore(WithServers<snapshot::Restore>),
     /// Saves the state of the servers to a file
@@ -400,6 +403,7 @@ impl Command {
             Command::Services(Services::Deregister(command)) => command.run(services::deregister),
             Command::Services(Services::Register(command)) => command.run(services::register),
             Command::Snapshot(Snapshot::Inspect(arguments)) => snapshot::inspect(arguments),
+            Command::Snapshot(Snapshot::Recover(command)) => command.administer(partial_restore::recover),
             Command::Snapshot(Snapshot::Restore(command)) => command.administer(snapshot::restore),
             Command::Snapshot(Snapshot::Save(command)) => command.administer(snapshot::save),
             Command::Status(command) => command.run(status::status),

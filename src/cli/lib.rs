@@ -30,6 +30,7 @@ mod service_name;
 mod tls;
 mod traffic;
 mod ui;
+mod undo_hint;
 
 pub use agent::log;
 

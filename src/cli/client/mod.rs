@@ -43,6 +43,7 @@ use super::{
     init::layout::{ADMIN_TOKEN, HOST_TOKEN, Layout},
     output::{OutputFormat, print_error, print_json},
 };
+use lictor_api::http::UndoFile;
 use lictor_io::{
     host,
     net::{
@@ -164,6 +165,8 @@ pub struct Response {
     pub error_kind: Option<String>,
     /// What the user should know about a request that has succeeded.
     pub warning: Option<String>,
+    /// The header that describes the undo file of a write.
+    pub undo: Option<String>,
     pub body: Bytes,
 }
 
@@ -308,6 +311,11 @@ impl Client {
             self.hint.use_administrator();
         }
         self
+    }
+
+    /// Returns whether this client uses `admin.token` of its host, because the user has chosen no token.
+    pub fn has_admin_token(&self) -> bool {
+        self.has_admin_token
     }
 
     /// Sends all requests to this datacenter, unless one is chosen already.
@@ -497,6 +505,7 @@ impl Client {
             let (code, error_kind) =
                 (response.status().as_u16(), header(ErrorKind::HEADER).map(String::from));
             let warning = header("x-lictor-warning").map(String::from);
+            let undo = header(UndoFile::HEADER).map(String::from);
             let is_filtered = header("x-consul-results-filtered-by-acls") == Some("true");
             if is_filtered && !self.omits_hidden_warning.replace(true) {
                 print_error(
@@ -513,7 +522,7 @@ impl Client {
             }
             self.hint.observe(code, &body, may_hide || is_filtered);
             self.idle.borrow_mut().push(connection);
-            Ok(Response { code, index, is_filtered, error_kind, warning, body })
+            Ok(Response { code, index, is_filtered, error_kind, warning, undo, body })
         };
         timeout(request.deadline, whole).await.unwrap_or_else(|_| Err(failed(TIMEOUT_MESSAGE.into())))
     }

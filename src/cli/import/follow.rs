@@ -355,6 +355,7 @@ mod tests {
             is_filtered,
             error_kind: None,
             warning: None,
+            undo: None,
             body: body.to_string().into(),
         }
     }

@@ -7,7 +7,7 @@ mod mesh;
 mod objects;
 mod progress;
 mod steps;
-mod write;
+pub(crate) mod write;
 
 use std::{collections::BTreeSet, time::Duration};
 

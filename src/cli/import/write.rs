@@ -25,7 +25,7 @@ pub struct WriteResult {
 pub struct Rejection {
     pub text: String,
     /// Whether a record has changed since it was read.
-    is_outdated: bool,
+    pub is_outdated: bool,
 }
 
 /// Writes the changes in their order.

@@ -13,6 +13,7 @@ use super::{
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{print, print_bytes, print_exact},
+    undo_hint,
 };
 use lictor_io::{net::reason, plain_text};
 
@@ -263,11 +264,15 @@ pub async fn delete(client: Client, arguments: Delete) -> Outcome {
     }
     let request = Request::delete(path(key))
         .with_any("recurse", recurse.then_some(""))
+        .with_any("undo", recurse.then_some(""))
         .with_any("cas", cas.then(|| index.to_string()));
     let doing = if recurse { "Error! Did not delete prefix " } else { "Error! Did not delete key " };
-    if !client.ok(request).await.context(&format!("{doing}{key}"))?.is_true() {
+    let response = client.ok(request).await.context(&format!("{doing}{key}"))?;
+    if !response.is_true() {
         return Err(Failure::new(format!("Error! Did not delete key {key}: CAS failed")));
     }
     let what = if recurse { "keys with prefix" } else { "key" };
-    print(format_args!("Success! Deleted {what}: {key}"))
+    let printed = print(format_args!("Success! Deleted {what}: {key}"));
+    undo_hint::after_deletion(&client, &response, key).await;
+    printed
 }

@@ -116,9 +116,14 @@ fn clean(key: &str) -> String {
     clean_path(&format!("/{key}")).trim_start_matches('/').into()
 }
 
+/// Returns whether the path of a request can name this key.
+pub fn fits_in_path(key: &str) -> bool {
+    clean(key) == key && !key.contains(char::is_control)
+}
+
 /// Returns the request that writes a key. It is a transaction if no path can name the key.
 fn put(key: &str, flags: u64, value: Vec<u8>) -> Request {
-    if clean(key) == key && !key.contains(char::is_control) {
+    if fits_in_path(key) {
         return Request::put(path(key)).with("flags", flags.to_string()).body(value);
     }
     let operation =

@@ -7,7 +7,7 @@
 mod lease;
 mod mutex;
 mod protocol;
-mod semaphore;
+pub(crate) mod semaphore;
 mod session;
 
 use std::{future::Future, pin::pin, time::Duration};

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Flags that mark the keys as parts of a semaphore. The value is Consul's.
-const FLAGS: u64 = 16_210_313_421_097_356_768;
+pub const FLAGS: u64 = 16_210_313_421_097_356_768;
 
 pub struct Semaphore {
     key: String,

@@ -4,6 +4,7 @@ pub mod autopilot;
 pub mod confirm_failed;
 mod consul_folder;
 pub mod external_checks;
+pub mod partial_restore;
 pub mod raft;
 pub mod recover;
 pub mod snapshot;

@@ -86,7 +86,7 @@ impl SnapshotFile {
 /// Timeout of a restore. The servers write the snapshot to disk before they respond.
 const RESTORE_DEADLINE: Duration = Duration::from_secs(600);
 /// Maximum size of a snapshot of Consul after decompression. A larger one is an error.
-const CONSUL_BYTES_MAX: u64 = 4 << 30;
+pub const CONSUL_BYTES_MAX: u64 = 4 << 30;
 /// Maximum time between two parts of a download.
 const PIECE_DEADLINE: Duration = Duration::from_secs(60);
 

@@ -6,6 +6,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use fastrand::Rng;
 use serde_json::json;
 
+use super::undo::Mistakes;
 use crate::{
     api::Api,
     recorded::{Recorded, SERVICES, SLICES, container, service, slice},
@@ -29,6 +30,8 @@ pub enum Chore {
     Removal { agents: Vec<Api>, host: Site, is_removed: bool },
     /// A container and the pods of a Kubernetes service start and stop.
     Sources { recorded: Recorded, pods: usize, has_container: bool },
+    /// An operator deletes a tree of keys.
+    Mistakes(Mistakes),
 }
 
 const KEYRING: &str = "/v1/operator/keyring";
@@ -104,6 +107,7 @@ impl Chore {
                 *is_used = *is_used || agents[random.usize(..agents.len())].put(KEYRING, &new_key()).is_ok();
             }
             Chore::Rotation { .. } => {}
+            Chore::Mistakes(mistakes) => mistakes.step(random),
             Chore::Removal { agents, is_removed, .. } => {
                 *is_removed =
                     *is_removed || agents[random.usize(..agents.len())].send("DELETE", STRAY, "").is_ok();
@@ -125,6 +129,7 @@ impl Chore {
     /// Completes the chore after the faults, and checks its result.
     pub fn finish(&mut self, world: &mut World) {
         match self {
+            Chore::Mistakes(mistakes) => mistakes.finish(world),
             Chore::Rotation { command, former_token } => {
                 let finished = command.finish(ROTATION_TIME);
                 if !finished.is_success() {

@@ -34,6 +34,7 @@ mod storm;
 mod stranded;
 mod tokens;
 mod trial;
+pub mod undo;
 pub mod verdict;
 mod watch;
 

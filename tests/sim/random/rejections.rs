@@ -27,6 +27,7 @@ use super::{
     solo::{self, Placement},
     states::check_states,
     trial::{Trial, check_round, check_sizes, clients},
+    undo::Mistakes,
     verdict::{check_green, check_lasting_faults},
 };
 use crate::{
@@ -249,6 +250,12 @@ const CASES: &[Case] = &[
         sleep(3);
         hide_instance(trial.world);
         sleep(50);
+    }),
+    ("Error reading snapshot", |trial| {
+        let directory = trial.world.hosts[0].data().join("backups/.undo");
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join("before-delete-keys"), "damaged").unwrap();
+        Mistakes::new(trial.world).finish(trial.world);
     }),
 ];
 

@@ -26,6 +26,7 @@ use super::{
     states::check_states,
     stranded,
     tokens::User,
+    undo::Mistakes,
     verdict::{check_green, check_lasting_faults},
     watch::Watch,
 };
@@ -108,6 +109,7 @@ impl Trial<'_> {
             self.chores.extend(self.setup.rotates.then(|| Chore::rotation(self.world)));
             suspensions.push(Suspension::KeysChange);
         }
+        self.chores.extend(self.setup.has_records.then(|| Chore::Mistakes(Mistakes::new(self.world))));
         let goes_back = faults.iter().any(|fault| matches!(fault, Fault::RollBack(hosts) if hosts.len() > 1));
         if Exception::RepeatedSerials.excuses(goes_back) {
             self.secondary.allow_repeated_serials();

@@ -66,6 +66,7 @@ mod supervision;
 mod templated_policies;
 mod too_few_healthy;
 mod two_sets;
+mod undo;
 mod verdicts;
 mod wary_hosts;
 mod wire;
@@ -138,6 +139,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     supervision::SCENARIOS,
     templated_policies::SCENARIOS,
     too_few_healthy::SCENARIOS,
+    undo::SCENARIOS,
     verdicts::SCENARIOS,
     two_sets::SCENARIOS,
     wary_hosts::SCENARIOS,
