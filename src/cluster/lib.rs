@@ -7,6 +7,7 @@
 //! | `server`, `leader` | `Server` | Raft and the tasks of a server; duties of the leader |
 //! | `client` | `ClientAgent` | the cached nodes and the replica of a client agent |
 //! | `replica` | [`Replica`] | sends and receives replicas |
+//! | [`restore`] | [`restore::Order`] | decides how a snapshot is restored |
 //!
 //! The operations that work on both kinds of agent are in `any_agent`, and `open` connects the parts.
 
@@ -39,6 +40,7 @@ pub mod pki;
 pub mod problems;
 mod proxy_streams;
 mod replica;
+pub mod restore;
 mod router;
 mod server;
 mod server_choice;

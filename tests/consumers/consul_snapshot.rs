@@ -217,9 +217,11 @@ fn lictor_responds_like_the_consul_whose_snapshot_it_has_restored() {
 
     let left_out = "Left out:\n- the instance \"consul\" on the node \"old\": it is a server of Consul\n";
     assert!(lictor.run(&["snapshot", "inspect", &file]).ends_with(&format!("\n\n{left_out}")));
+    let rule =
+        "The whole snapshot applies, including its nodes, sessions and locks, because it is from Consul.\n";
     assert_eq!(
         run_cli(&lictor, &["snapshot", "restore", &file]),
-        ("Restored snapshot\n".into(), left_out.into(), 0)
+        ("Restored snapshot\n".into(), format!("{rule}{left_out}"), 0)
     );
     let has_mesh =
         || server.request("GET", "/v1/catalog/connect/db", "").1.contains("consul-virtual").then_some(());

@@ -383,6 +383,11 @@ impl World {
         self.wait("a restore", |world| world.api(at).send_as(ROOT, "PUT", "/v1/snapshot", snapshot));
     }
 
+    /// Restores a snapshot including its members, sessions and locks.
+    pub fn restore_all(&mut self, at: usize, snapshot: &[u8]) {
+        self.wait("a restore", |world| world.api(at).send_as(ROOT, "PUT", "/v1/snapshot?all", snapshot));
+    }
+
     /// Returns a `lictor` command that runs on a host and uses its agent with all rights.
     pub fn cli(&self, at: usize, words: &[&str]) -> Command {
         let mut command = self.network.command(at, Path::new(LICTOR));

@@ -72,7 +72,10 @@ const NOT_SENT: [(&str, &[&str]); 9] = [
     ("`scenarios::removals` has it under faults", &["/v1/acl/removal"]),
     ("the random faults of the simulator have them", &["/v1/acl/rotation", "/v1/operator/external-checks"]),
     ("they work only once", &["/v1/acl/bootstrap"]),
-    ("they only read", &["/v1/discovery-chain", "/v1/connect/ca", "/v1/acl/templated-policy"]),
+    (
+        "they only read",
+        &["/v1/discovery-chain", "/v1/connect/ca", "/v1/acl/templated-policy", "/v1/snapshot/dry-run"],
+    ),
     ("they are faults", &["/v1/snapshot", "/v1/agent/maintenance", "/v1/agent/leave", "/v1/agent/shutdown"]),
     (
         "they manage agents and store nothing in the catalog",

@@ -7,5 +7,6 @@ pub mod external_checks;
 pub mod partial_restore;
 pub mod raft;
 pub mod recover;
+mod restore_report;
 pub mod snapshot;
 pub mod usage;

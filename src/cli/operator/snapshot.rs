@@ -10,19 +10,21 @@ use std::{
     time::Duration,
 };
 
+use chrono::{DateTime, SecondsFormat};
 use clap::Args;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::consul_folder;
+use super::{consul_folder, restore_report};
 use crate::{
-    client::{Client, Request},
+    client::{Client, ClientError, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{OutputFormat, Progress, print, print_error, print_json, wide_table},
+    undo_hint,
 };
 use lictor_api::http::DECODERS;
-use lictor_cluster::COMPATIBLE_VERSION;
+use lictor_cluster::{COMPATIBLE_VERSION, restore::Report};
 use lictor_consul::snapshot::{Omission, ProtocolChange, Snapshot};
 use lictor_io::{atomic_file::create_private, disk, net::reason, plain_text::read_data_file};
 use lictor_raft::{ArchiveHead, ArchiveSummary, detect_consul_archive, inspect_archive, write_archive};
@@ -58,15 +60,25 @@ pub struct Restore {
     /// restore a snapshot of Consul although something that restricts access is left out
     #[arg(long)]
     accept_loss: bool,
+    /// also restore members, sessions and locks in a running datacenter
+    #[arg(long)]
+    all: bool,
+    /// print what would be added, changed and deleted, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// accept a snapshot of another installation, and keep the token of this command
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     file: SnapshotFile,
 }
 
-/// The response to the restore of a snapshot of Consul.
+/// The response to a restore.
 #[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[serde(default, rename_all = "PascalCase")]
 struct Restored {
     left_out: Vec<Omission>,
+    report: Option<Report>,
 }
 
 #[derive(Args)]
@@ -178,19 +190,30 @@ fn summarize(from: &mut dyn Read) -> Result<Contents, Box<dyn Error>> {
 
 const TOKEN_REPLACED: &str = "The token of this command is not in the snapshot, so it has ended. From now on, use a management token of the snapshot. After `lictor init`, put that into keys/admin.token, and into your copy of this file.";
 
-pub async fn restore(client: Client, Restore { accept_loss, file }: Restore) -> Outcome {
+pub async fn restore(client: Client, Restore { accept_loss, all, dry_run, force, file }: Restore) -> Outcome {
     let file = file.path()?;
     let read_file =
         || read_data_file(&file).map_err(|error| format!("open {}: {}", file.display(), reason(&error)));
     let read = consul_folder::read(&file).transpose().unwrap_or_else(read_file);
     let body = read.context("Error opening snapshot file")?;
-    let request = Request::put("/v1/snapshot")
+    let request = Request::put(if dry_run { "/v1/snapshot/dry-run" } else { "/v1/snapshot" })
+        .with_any("report", (!dry_run).then_some(""))
+        .with_any("undo", (!dry_run).then_some(""))
+        .with_any("all", all.then_some(""))
+        .with_any("force", force.then_some(""))
         .with_any("accept-loss", accept_loss.then_some(""))
         .body(body)
         .deadline(RESTORE_DEADLINE)
         .show_progress(Progress::for_bytes("Sending"));
+    if dry_run {
+        return print_dry_run(&client, request).await;
+    }
     let response = client.ok(request).await.context("Error restoring snapshot")?;
-    let Restored { left_out } = serde_json::from_slice(&response.body).unwrap_or_default();
+    let Restored { left_out, report } = serde_json::from_slice(&response.body).unwrap_or_default();
+    print_error(restore_report::rule(report.as_ref()));
+    if let Some(locks) = report.as_ref().and_then(restore_report::locks) {
+        print_error(locks);
+    }
     if !left_out.is_empty() {
         print_error(describe(&left_out));
     }
@@ -199,7 +222,26 @@ pub async fn restore(client: Client, Restore { accept_loss, file }: Restore) -> 
     {
         print_error(TOKEN_REPLACED);
     }
+    undo_hint::after_restore(&client, &response, force).await;
     print("Restored snapshot")
+}
+
+async fn print_dry_run(client: &Client, request: Request) -> Outcome {
+    let response = match client.ok(request).await {
+        Err(ClientError::Status(404, _)) => {
+            return Err(Failure::new(
+                "Nothing was restored. -dry-run needs 0.4.0 or later on this agent and on the servers.",
+            ));
+        }
+        response => response.context("Error in the dry run")?,
+    };
+    let Restored { left_out, report } =
+        serde_json::from_slice(&response.body).context("Error in the dry run")?;
+    let mut sections = vec![restore_report::rule(report.as_ref())];
+    sections.extend(report.as_ref().map(restore_report::differences));
+    sections.extend(report.as_ref().and_then(restore_report::locks));
+    sections.extend((!left_out.is_empty()).then(|| describe(&left_out)));
+    print(format_args!("{}\n\nThis was a dry run, so nothing has changed.", sections.join("\n\n")))
 }
 
 /// A name, the size in bytes and the number of entries.
@@ -280,16 +322,26 @@ fn sizes_by_prefix(summary: &ArchiveSummary, depth: usize, filter: &str) -> Vec<
 fn print_tables(summary: &ArchiveSummary, tables: &[Sum], keys: &[Sum]) -> Outcome {
     let ArchiveHead { id, index, term } = &summary.head;
     let (size, version) = (summary.bytes, summary.version);
-    let head = [
+    let mut head = vec![
         format!(" ID\t{id}"),
         format!(" Size\t{size}"),
         format!(" Index\t{index}"),
         format!(" Term\t{term}"),
         format!(" Version\t{version}"),
     ];
+    head.extend(origin(summary).map(|(label, value)| format!(" {label}\t{value}")));
     print(wide_table(&head))?;
     print(format_args!("\n{}", sums_table("Type", tables)))?;
     if keys.is_empty() { Ok(()) } else { print(format_args!("\n{}", sums_table("Key Name", keys))) }
+}
+
+/// Returns the datacenter and the date of a snapshot with their labels, as far as it has them.
+fn origin(summary: &ArchiveSummary) -> impl Iterator<Item = (&'static str, String)> {
+    // In lictor and in Consul, the ID is TERM-INDEX-MILLISECONDS.
+    let millis = summary.head.id.split('-').nth(2).and_then(|millis| millis.parse().ok());
+    let date = millis.and_then(DateTime::from_timestamp_millis);
+    let date = date.map(|date| ("Date", date.to_rfc3339_opts(SecondsFormat::Secs, true)));
+    summary.datacenter.clone().map(|name| ("Datacenter", name)).into_iter().chain(date)
 }
 
 fn sums_table(title: &str, sums: &[Sum]) -> String {
@@ -326,13 +378,16 @@ fn print_as_json(
 ) -> Outcome {
     let stat = |(name, bytes, count): &Sum| json!({ "Name": name, "Sum": bytes, "Count": count });
     let stats = |sums: &[Sum]| sums.iter().map(stat).collect::<Vec<_>>();
-    let meta = json!({
+    let mut meta = json!({
         "ID": summary.head.id,
         "Size": summary.bytes,
         "Index": summary.head.index,
         "Term": summary.head.term,
         "Version": summary.version,
     });
+    for (label, value) in origin(summary) {
+        meta[label] = value.into();
+    }
     let mut all = json!({
         "Meta": meta,
         "Stats": stats(tables),
@@ -368,6 +423,7 @@ mod tests {
             tables: Vec::new(),
             keys: keys.map(|(key, bytes)| (key.into(), bytes)).into(),
             bytes: 100,
+            datacenter: None,
         };
         let sum = |name: &str, bytes, count| (name.to_string(), bytes, count);
         let expected = [sum("a/e", 50, 1), sum("a/b", 30, 2), sum("f", 30, 1)];

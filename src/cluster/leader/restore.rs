@@ -1,26 +1,26 @@
-//! Replaces the catalog with a snapshot. The rows are written to the Raft log in several commands, so that
-//! every server applies them; the last command makes them the current catalog.
+//! Restores a snapshot. The rows are written to the Raft log in several commands, so that
+//! every server applies them; the last command changes the catalog.
 
 use uuid::Uuid;
 
 use super::term::Term;
 use crate::clock::unix_nanos;
-use lictor_catalog::{Catalog, Command, Restore, Row, Subscribe, is_newer_serial};
+use lictor_catalog::{Catalog, Command, Restore, RestoreRule, Row, Subscribe, is_newer_serial};
 use lictor_io::random;
 use lictor_raft::encoded::row_bytes;
 
 /// Size in bytes of encoded rows at which a command is complete.
 const ROWS_BYTES_MAX: usize = 256 << 10;
 
-/// Replaces the catalog, and returns once the new one is committed. If this leadership ends first, the restore fails,
+/// Restores a snapshot, and returns once the result is committed. If this leadership ends first, the restore fails,
 /// and the next leader cancels it.
 ///
 /// # Errors
 /// Returns the reason why it failed. The previous catalog stays then. Only if the last response was lost, the
 /// new one may be in use.
-pub async fn restore(term: &Term, catalog: &Catalog) -> Result<(), String> {
+pub async fn restore(term: &Term, catalog: &Catalog, rule: Option<RestoreRule>) -> Result<(), String> {
     let id = random::id();
-    let restored = send(term, id, &catalog.with_copied_hosts(&term.catalog())).await;
+    let restored = send(term, id, &catalog.with_copied_hosts(&term.catalog()), rule).await;
     // If another restore has started in the meantime, it continues.
     if restored.is_err() && term.catalog().restoring() == Some(id) {
         give_up(term).await;
@@ -56,7 +56,7 @@ pub async fn give_up(term: &Term) {
     }
 }
 
-async fn send(term: &Term, id: Uuid, catalog: &Catalog) -> Result<(), String> {
+async fn send(term: &Term, id: Uuid, catalog: &Catalog, rule: Option<RestoreRule>) -> Result<(), String> {
     propose(term, Restore::Begin { id }).await?;
     let (mut rows, mut bytes, mut sent): (Vec<Row>, usize, u64) = (Vec::new(), 0, 0);
     for row in catalog.rows() {
@@ -71,7 +71,11 @@ async fn send(term: &Term, id: Uuid, catalog: &Catalog) -> Result<(), String> {
     if !rows.is_empty() {
         propose(term, Restore::Rows { id, rows: rows.into() }).await?;
     }
-    propose(term, Restore::End { id, rows: sent }).await
+    let end = match rule {
+        Some(rule) => Restore::EndWith { id, rows: sent, rule },
+        None => Restore::End { id, rows: sent },
+    };
+    propose(term, end).await
 }
 
 async fn propose(term: &Term, step: Restore) -> Result<(), String> {

@@ -205,7 +205,7 @@ async fn restore_replaces_the_whole_catalog() {
     let returned =
         wait_until(&raft, Topic::Service("consul".into()), |catalog| catalog.node_count() == 2_001);
     let waiting = raft.subscribe(vec![Topic::Node("nobody".into())]);
-    let (restored, returned) = tokio::join!(restore(&term, &archive), returned);
+    let (restored, returned) = tokio::join!(restore(&term, &archive, None), returned);
     restored.unwrap();
     returned.expect("the server registers itself again");
     assert_eq!(waiting.await, WakeReason::Replacement, "subscribers are woken");
@@ -248,7 +248,7 @@ async fn later_of_two_simultaneous_restores_succeeds() {
     let shutdown = CancellationToken::new();
     let (raft, raft_task) = start_raft(&shutdown).await;
     let term = Term::current(&raft).unwrap();
-    let (earlier, later) = tokio::join!(restore(&term, &first), restore(&term, &second));
+    let (earlier, later) = tokio::join!(restore(&term, &first, None), restore(&term, &second, None));
     assert_eq!(earlier.unwrap_err(), "the restore was cancelled or replaced by another one; start it again");
     later.unwrap();
     assert!(raft.catalog().restoring().is_none());
@@ -291,7 +291,7 @@ async fn sessions_of_a_restored_catalog_expire() {
     let term = Term::current(&raft).unwrap();
     let leader_task = tokio::spawn(expiry.clone().run(term.clone(), shutdown.clone()));
     tokio::task::yield_now().await;
-    restore(&term, &archive).await.unwrap();
+    restore(&term, &archive, None).await.unwrap();
     let ended = wait_until(&raft, Topic::Sessions, |catalog| catalog.sessions().count() == 0);
     ended.await.expect("the session expires without renewal");
     shutdown.cancel();

@@ -65,6 +65,7 @@ use super::{
     setup::Setup,
     tokens::resolver::TokenResolver,
 };
+use crate::restore::{Order, Report};
 use bootstrap_task::BootstrapTask;
 use coordinates::CoordinateUpdates;
 use lictor_catalog::{
@@ -79,7 +80,7 @@ use lictor_io::{
 use lictor_raft as raft;
 use lictor_raft::{ArchiveForm, Raft, read_archive};
 use lictor_rpc as rpc;
-use lictor_rpc::{Failure, Lanes, ServerIdentity};
+use lictor_rpc::{Actor, Failure, Lanes, ServerIdentity};
 use metrics::{RowCounter, WriteDurations};
 use signing::Signing;
 use snapshot::{Archive, SnapshotTasks};
@@ -362,7 +363,21 @@ impl Server {
         pieces: snapshot::Pieces,
         read: snapshot::ReadArchive,
     ) -> Result<(), Failure> {
-        self.snapshots.restore(&self.raft, pieces, read).await
+        self.snapshots.restore(&self.raft, pieces, read, None, || {}).await.map(drop)
+    }
+
+    /// Restores an archive for an operator. In a running datacenter, members, sessions and locks stay.
+    pub async fn restore_as_ordered(
+        &self,
+        pieces: snapshot::Pieces,
+        read: snapshot::ReadArchive,
+        order: Order,
+        actor: Actor,
+    ) -> Result<Option<Report>, Failure> {
+        let events = self.write_events().clone();
+        self.snapshots
+            .restore(&self.raft, pieces, read, Some(order), move || events.record_restore(&actor))
+            .await
     }
 
     /// Returns the number of the last snapshot that this process has restored, or 0. That is the number of a scheduled backup, or

@@ -16,7 +16,11 @@ use tokio::sync::{
 };
 use tokio_util::task::TaskTracker;
 
-use crate::leader::{Term, restore};
+use crate::{
+    clock::unix_nanos,
+    leader::{Term, restore},
+    restore::{Order, Plan, Report},
+};
 use lictor_catalog::{Catalog, Subscribe};
 use lictor_io::{
     clock,
@@ -104,13 +108,15 @@ impl SnapshotTasks {
     }
 
     /// Restores a snapshot. Once it has been read completely, it is written to the log even if the client
-    /// disconnects.
+    /// disconnects, and `on_success` still runs. Without an order, it replaces the whole catalog, and there is no report.
     pub fn restore<'a>(
         &'a self,
         raft: &'a Raft,
         pieces: Pieces,
         read: ReadArchive,
-    ) -> BoxFuture<'a, Result<(), Failure>> {
+        order: Option<Order>,
+        on_success: impl FnOnce() + Send + 'static,
+    ) -> BoxFuture<'a, Result<Option<Report>, Failure>> {
         Box::pin(async move {
             let permit = self.try_acquire()?;
             let broken = |error: tokio::task::JoinError| Failure::Other(error.to_string());
@@ -118,21 +124,43 @@ impl SnapshotTasks {
             let read = self.tasks.spawn_boxed(spawn_blocking(move || read(&mut received)));
             let (head, catalog) = read.await.flatten().map_err(broken)?.map_err(Failure::Other)?;
             let term = Term::current(raft).ok_or(Failure::NoLeader)?;
+            let is_dry_run = order.as_ref().is_some_and(|order| order.is_dry_run);
+            let (catalog, rule, report) = match order {
+                None => (catalog, None, None),
+                Some(order) => {
+                    let Plan { snapshot, rule, report } = self.plan(raft, order, catalog).await?;
+                    (snapshot, rule, Some(report))
+                }
+            };
+            if is_dry_run {
+                return Ok(report);
+            }
             // A backup of the restored catalog may follow at once, and needs a higher number.
             if let Some(number) = head.id.rsplit('-').next().and_then(|number| number.parse().ok()) {
                 self.restored_number.send_replace(number);
             }
             let restored = self.tasks.spawn_boxed(async move {
                 let _turn = permit;
-                let restored = restore(&term, &catalog).await;
+                let restored = restore(&term, &catalog, rule).await;
                 match &restored {
                     Ok(()) => tracing::info!(id = head.id, "restored a snapshot"),
                     Err(error) => tracing::error!(id = head.id, error, "failed to restore a snapshot"),
                 }
-                restored
+                restored.map(|()| on_success())
             });
-            restored.await.map_err(broken)?.map_err(Failure::Other)
+            restored.await.map_err(broken)?.map_err(Failure::Other)?;
+            Ok(report)
         })
+    }
+
+    async fn plan(&self, raft: &Raft, order: Order, snapshot: Catalog) -> Result<Plan, Failure> {
+        let current = raft.catalog();
+        let version = raft.command_version();
+        let now = unix_nanos().unwrap_or(0);
+        let plan =
+            self.tasks.spawn_boxed(spawn_blocking(move || order.plan(snapshot, &current, version, now)));
+        let plan = plan.await.flatten().map_err(|error| Failure::Other(error.to_string()))?;
+        plan.map_err(|error| Failure::Other(error.to_string()))
     }
 }
 

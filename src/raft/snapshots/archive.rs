@@ -36,7 +36,7 @@ pub enum ArchiveForm {
 }
 
 /// Contents of an archive, found without restoring it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ArchiveSummary {
     pub head: ArchiveHead,
     /// Version of the format.
@@ -49,6 +49,8 @@ pub struct ArchiveSummary {
     pub keys: Vec<(Blob, u64)>,
     /// Size of the snapshot after decompression.
     pub bytes: u64,
+    /// Name of the datacenter. `None` if the archive has no server and does not come from Consul.
+    pub datacenter: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,7 +191,7 @@ fn inspect(from: &mut dyn Read) -> Result<ArchiveSummary, ArchiveError> {
             }
         }
     });
-    Catalog::from_rows(counted).map_err(ArchiveError::from)?;
+    let datacenter = datacenter_of(&Catalog::from_rows(counted).map_err(ArchiveError::from)?);
     rows.end().map_err(ArchiveError::from)?;
     drop(rows);
     let bytes = reader.bytes_read;
@@ -202,7 +204,15 @@ fn inspect(from: &mut dyn Read) -> Result<ArchiveSummary, ArchiveError> {
         tables,
         keys,
         bytes,
+        datacenter,
     })
+}
+
+fn datacenter_of(catalog: &Catalog) -> Option<String> {
+    let servers = catalog.service("consul").into_iter().flat_map(|service| service.instances());
+    let of_consul = catalog.consul_origin().map(|origin| &origin.datacenter);
+    let mut names = servers.map(|server| &server.node.datacenter).chain(of_consul);
+    names.find(|name| !name.is_empty()).map(|name| name.to_string())
 }
 
 /// Returns the tables in the summary of an archive with this version.

@@ -69,7 +69,8 @@ fn lines_of(agent: &Agent, files: &AuditFiles, token: &str, request: [&str; 3]) 
 
 /// `rights.txt` has a request for each route and method, as a test of the route table shows.
 fn each_route_that_writes_or_denies_gets_a_line() {
-    const READS: [&str; 5] = [
+    const READS: [&str; 6] = [
+        "/v1/snapshot/dry-run",
         "/v1/acl/templated-policy/preview/",
         "/v1/internal/acl/authorize",
         "/connect/authorize",

@@ -312,7 +312,7 @@ fn services_that_a_restored_snapshot_lacks_are_registered_again() {
     assert_eq!(mode & 0o777, 0o600, "the snapshot contains the secrets of all tokens");
     assert_eq!(elm.request("PUT", "/v1/agent/service/register", "{\"Name\": \"db\", \"Port\": 5432}").0, 200);
     assert_eq!(oak.get("/v1/health/service/db")[0]["Node"]["Node"], "elm");
-    assert_eq!(run_cli(&oak, &["snapshot", "restore", &file]).2, 0);
+    assert_eq!(run_cli(&oak, &["snapshot", "restore", "-all", &file]).2, 0);
     oak.wait_for_answers("db.service.consul", RecordType::SRV, &["SRV 1 1 5432 elm.node.dc1.consul."]);
 }
 

@@ -218,7 +218,7 @@ fn missed_changes_are_a_gap_and_another_server_has_them() {
         wait_for_gap(world, "could not write its history", 1);
         world.free_disk(follower);
         sleep(10);
-        world.restore(leader, &snapshot);
+        world.restore_all(leader, &snapshot);
         wait_for_gap(world, "the catalog was restored", 0);
         sleep(10);
         world.network.set_clock(follower, -600);

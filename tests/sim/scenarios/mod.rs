@@ -53,6 +53,7 @@ mod repairs;
 mod repeated_setup;
 mod replicas;
 mod restarts;
+mod restores;
 mod rotation;
 mod servers;
 mod sessions;
@@ -127,6 +128,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     repairs::SCENARIOS,
     repeated_setup::SCENARIOS,
     replicas::SCENARIOS,
+    restores::SCENARIOS,
     restarts::SCENARIOS,
     servers::SCENARIOS,
     sessions::SCENARIOS,

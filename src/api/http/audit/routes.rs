@@ -132,7 +132,8 @@ const RULES: &[(&str, Recorded, &[Field])] = &[
     ("/v1/session/destroy/", Writes, &[SecretPath("session")]),
     ("/v1/session/info/", Never, &[SecretPath("session")]),
     ("/v1/session/renew/", Writes, &[SecretPath("session")]),
-    ("/v1/snapshot", All, &[]),
+    ("/v1/snapshot", All, &[Switch("all"), Switch("force")]),
+    ("/v1/snapshot/dry-run", Never, &[]),
     ("/v1/txn", Writes, &[Transaction]),
 ];
 

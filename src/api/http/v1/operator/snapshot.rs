@@ -9,18 +9,24 @@ use crate::http::{
     request::Call,
     response::{Body, HttpError, Outcome, Reply},
     routing::{BodyRule, Enterprise, Requirement::Write, Route},
-    v1::decoders::DECODERS,
+    v1::{decoders::DECODERS, undo},
 };
 use lictor_catalog::{Subscribe, acl::Resource, config_entry::to_json};
-use lictor_cluster::Repeat;
+use lictor_cluster::{
+    Repeat,
+    restore::{Order, Report},
+};
 use lictor_consul::snapshot::{Destination, Omission, Snapshot};
 use lictor_raft::{ArchiveForm, detect_consul_archive, read_archive};
 
-/// Both methods need the highest right, because an archive contains all secrets.
+/// All methods need the highest right, because an archive contains all secrets. The dry run has a route of its own, because an
+/// older server would ignore a parameter and restore the archive.
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
     Route::new("/v1/snapshot", &["GET", "PUT"], Write(Resource::Acl), Write(Resource::Acl), Repeat::Never,
         |call| Box::pin(snapshot(call))).rejects(Enterprise::None).body(BodyRule::STREAM),
+    Route::new("/v1/snapshot/dry-run", &["PUT"], Write(Resource::Acl), Write(Resource::Acl), Repeat::Never,
+        |call| Box::pin(restore(call, true))).rejects(Enterprise::None).body(BodyRule::STREAM),
 ];
 
 /// Maximum number of received pieces that are waiting to be read.
@@ -29,7 +35,7 @@ const PIECES_MAX: usize = 8;
 const NAMED_MAX: usize = 10;
 
 async fn snapshot(call: Call) -> Outcome {
-    if call.is_get() { save(call).await } else { restore(call).await }
+    if call.is_get() { save(call).await } else { restore(call, false).await }
 }
 
 async fn save(call: Call) -> Outcome {
@@ -44,12 +50,20 @@ async fn save(call: Call) -> Outcome {
 }
 
 /// Restores an archive of lictor or of Consul. After an error the connection is closed, because a part of the archive may be unread.
-async fn restore(mut call: Call) -> Outcome {
+async fn restore(mut call: Call, is_dry_run: bool) -> Outcome {
     let (body_wait, bytes_max) = {
         let limits = &call.api.settings.load().limits;
         (limits.body_wait, limits.archive_bytes_max)
     };
     let accepts_loss = call.flag("accept-loss")?;
+    let wants_report = is_dry_run || call.flag("report")?;
+    let order = Order {
+        wants_all: call.flag("all")?,
+        is_forced: call.flag("force")?,
+        is_dry_run,
+        is_secondary: call.api.cluster.token_resolver().primary_datacenter() != call.api.datacenter(),
+        caller: call.authorization.as_ref().map(|authorization| authorization.token().clone()),
+    };
     let (pieces, received) = mpsc::channel(PIECES_MAX);
     let stream = call.stream.take();
     let receive = async {
@@ -77,9 +91,18 @@ async fn restore(mut call: Call) -> Outcome {
         let _client_is_gone = report.send(omissions);
         Ok((head, catalog))
     };
-    let (_, restored) = tokio::join!(receive, server.restore_with(received, Box::new(read)));
+    let (_, restored) =
+        tokio::join!(receive, server.restore_as_ordered(received, Box::new(read), order, call.actor()));
     Ok(match restored {
-        Ok(()) => reported.await.map_or_else(|_| Reply::empty(), |omissions| left_out(&omissions)),
+        Ok(report) => {
+            let omissions = reported.await.ok();
+            if !is_dry_run {
+                log_omissions(omissions.as_deref().unwrap_or_default());
+            }
+            let reply = respond(omissions, report.filter(|_| wants_report));
+            let index = server.raft().catalog().indexes().restore;
+            if is_dry_run { reply } else { undo::name_file(&call, index, reply).await }
+        }
         Err(failure) => Reply::from(HttpError::from(failure)).last(),
     })
 }
@@ -98,10 +121,26 @@ fn check_loss(omissions: &[Omission]) -> Result<(), String> {
     ))
 }
 
-/// Returns the response to the restore of a snapshot of Consul. Consul's clients ignore it, so it is also logged.
-fn left_out(omissions: &[Omission]) -> Reply {
+/// Logs what was left out of a snapshot of Consul, because Consul's clients ignore the response.
+fn log_omissions(omissions: &[Omission]) {
     for Omission { object, reason, restricts_access } in omissions {
         tracing::warn!(object, reason, restricts_access, "left out a part of a snapshot of Consul");
     }
-    Reply::json(|json| json.object(|json| json.key("LeftOut").raw(&to_json(&omissions))))
+}
+
+/// Returns the response to a restore. As in Consul, it has no body if there is nothing to say.
+fn respond(omissions: Option<Vec<Omission>>, report: Option<Report>) -> Reply {
+    if omissions.is_none() && report.is_none() {
+        return Reply::empty();
+    }
+    Reply::json(|json| {
+        json.object(|json| {
+            if let Some(omissions) = &omissions {
+                json.key("LeftOut").raw(&to_json(omissions));
+            }
+            if let Some(report) = &report {
+                json.key("Report").raw(&to_json(report));
+            }
+        })
+    })
 }

@@ -1,0 +1,95 @@
+//! Decides how a snapshot is restored, and describes the result to the operator. It does no I/O.
+
+mod differences;
+mod scope;
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use lictor_catalog::{Catalog, Mismatch, Refusal, RestoreRule, Token};
+
+pub use differences::{Difference, Names};
+pub use scope::Scope;
+
+/// What an operator has asked for.
+#[derive(Clone, Default)]
+pub struct Order {
+    /// Whether the whole snapshot is restored even in a running datacenter.
+    pub wants_all: bool,
+    /// Whether a snapshot of another installation is accepted.
+    pub is_forced: bool,
+    /// Whether the restore is only described.
+    pub is_dry_run: bool,
+    /// Whether this datacenter copies records from a primary one.
+    pub is_secondary: bool,
+    /// The token of the request. `None` without access control.
+    pub caller: Option<Arc<Token>>,
+}
+
+/// What a restore does, as the API returns it.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Report {
+    pub scope: Scope,
+    /// The prefixes in which a session holds a key.
+    pub locked_prefixes: Names,
+    /// The tables that would change. Only a dry run lists them.
+    pub differences: Vec<Difference>,
+}
+
+/// A restore that is ready for the log.
+pub(crate) struct Plan {
+    pub snapshot: Catalog,
+    /// `None` for the command that all versions of lictor understand.
+    pub rule: Option<RestoreRule>,
+    pub report: Report,
+}
+
+/// Reason why nothing is restored.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PlanError {
+    #[error(
+        "nothing was restored, because the snapshot is from another installation of lictor; expected one of these servers. Check the file with `lictor snapshot inspect`, or add -force to replace all data with it"
+    )]
+    OtherInstallation,
+    #[error(transparent)]
+    Rows(#[from] Mismatch),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
+impl Order {
+    /// Plans the restore of `snapshot`. All servers understand `command_version`, and `now` is in nanoseconds since 1970.
+    pub(crate) fn plan(
+        &self,
+        mut snapshot: Catalog,
+        current: &Catalog,
+        command_version: u32,
+        now: u64,
+    ) -> Result<Plan, PlanError> {
+        let is_foreign = scope::is_other_installation(&snapshot, current);
+        if is_foreign && !self.is_forced && !scope::is_unused(current, now) {
+            return Err(PlanError::OtherInstallation);
+        }
+        let knows_rules = command_version >= RestoreRule::VERSION;
+        let scope = Scope::of(&snapshot, current, self.wants_all, knows_rules);
+        let rule = match scope {
+            Scope::Written => Some(RestoreRule::Written { is_secondary: self.is_secondary }),
+            // The programs that hold locks in Consul still run, and must find their locks here.
+            Scope::FromConsul => None,
+            _ => knows_rules.then_some(RestoreRule::Whole),
+        };
+        if let Some(caller) = self.caller.as_ref().filter(|_| is_foreign || self.is_forced) {
+            snapshot = scope::with_token(&snapshot, caller)?;
+        }
+
+        let mut report =
+            Report { scope, locked_prefixes: differences::locked_prefixes(current), differences: Vec::new() };
+        if self.is_dry_run {
+            let after = current.after_restore(snapshot.with_copied_hosts(current), rule)?;
+            report.differences = differences::between(current, &after);
+        }
+        Ok(Plan { snapshot, rule, report })
+    }
+}

@@ -1,0 +1,171 @@
+//! A restore in a running datacenter leaves its members, sessions and locks alone.
+
+use serde_json::{Value, json};
+
+use super::stranded::{mesh_roots, save, set_clock};
+use crate::{
+    site::{Site, servers, sleep, watch_name},
+    support::{Finished, Folder, run},
+};
+
+scenarios![
+    restore_brings_back_only_what_operators_wrote,
+    restore_of_everything_waits_for_the_lock_delay,
+    snapshot_of_another_installation_needs_force_and_can_be_undone,
+    new_servers_take_the_whole_snapshot_of_any_installation,
+    rebuilt_and_rotated_servers_are_the_same_installation,
+];
+
+const WEB: &str = "web.service.consul.";
+const LOCK: &str = "/v1/kv/service/pg/leader";
+
+fn restore(site: &Site, flags: &[&str], file: &str) -> Finished {
+    site.run(&[&["snapshot", "restore"], flags, &[file]].concat())
+}
+
+fn lock(first: &Site, verb: &str, session: &str) -> bool {
+    first.administer(&format!("{LOCK}?{verb}={session}"), &json!(1)) == true
+}
+
+fn read(first: &Site, path: &str) -> Value {
+    serde_json::from_str(&first.request(&first.token("admin"), "GET", path, "").1).unwrap_or_default()
+}
+
+fn works(site: &Site, token: &Value) -> bool {
+    site.request(token["SecretID"].as_str().unwrap(), "GET", "/v1/acl/token/self", "").0 == 200
+}
+
+#[track_caller]
+fn assert_is_foreign(finished: Finished) {
+    assert!(finished.code == Some(1) && finished.stderr.contains("another installation"), "{finished:?}");
+}
+
+fn restore_brings_back_only_what_operators_wrote() {
+    let [oak, elm, yew] = servers();
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    let [first, second] = [&elm, &ash].map(|host| oak.create_session(host, &[]));
+    assert!(lock(&oak, "acquire", &first));
+    let old = oak.administer("/v1/acl/token", &json!({"Description": "old"}));
+    oak.administer("/v1/kv/service/pg/config", &json!(1));
+    oak.administer("/v1/catalog/register", &json!({"Node": "db", "Address": "192.0.2.1"}));
+    let backups = Folder::new();
+    let file = save(&oak, &oak.token("admin"), &backups);
+    assert!(
+        oak.run(&["snapshot", "inspect", &file])
+            .success()
+            .contains("Datacenter      dc1\n Date            20")
+    );
+
+    assert!(lock(&oak, "release", &first) && lock(&oak, "acquire", &second));
+    oak.run(&["acl", "token", "delete", "-accessor-id", old["AccessorID"].as_str().unwrap()]).success();
+    let new = oak.administer("/v1/acl/token", &json!({"Description": "new\nline"}));
+    oak.administer("/v1/kv/service/pg/config", &json!(2));
+    oak.administer("/v1/catalog/deregister", &json!({"Node": "db"}));
+    let fir = Site::joined("fir", &[&oak.invite(&[])]);
+    yew.run(&["maint", "-enable"]).success();
+    ash.wait_for_name(WEB, &[&oak, &elm, &ash, &fir]);
+
+    let admin = format!("-token={}", oak.token("admin"));
+    let plan = restore(&ash, &[&admin, "-dry-run"], &file).success();
+    let [returning, ending] = [&old, &new].map(|token| token["AccessorID"].as_str().unwrap());
+    let changes = format!(
+        "stay.\n\nTokens: 1 would return, 1 would end\n  + {returning} \"old\"\n  - {ending} \"new\\nline\"\n\n\
+         Keys: 1 would change\n  ~ service/pg/config\n\nNodes: 1 would be added\n  + db\n\nPrograms hold"
+    );
+    assert!(plan.contains(&changes), "{plan}");
+    assert!(works(&oak, &new) && !works(&oak, &old));
+
+    let living = || [LOCK, "/v1/session/list", "/v1/health/service/web"].map(|path| read(&oak, path));
+    let before = living();
+    let restored = restore(&ash, &[&admin], &file);
+    assert_eq!(restored.stdout, "Restored snapshot\n", "{restored:?}");
+    assert!(
+        restored.stderr.contains("own history") && restored.stderr.contains("\n  service/pg/\n"),
+        "{restored:?}"
+    );
+    assert_eq!(living(), before);
+    watch_name(&[&oak, &ash, &fir], WEB, &[&oak, &elm, &ash, &fir], 3);
+    assert_eq!(ash.resolve("db.node.consul."), ["192.0.2.1"]);
+    assert_eq!(read(&oak, "/v1/kv/service/pg/config?raw"), 1);
+    assert!(works(&oak, &old) && !works(&oak, &new));
+}
+
+fn restore_of_everything_waits_for_the_lock_delay() {
+    let oak = Site::joined("oak", &[]);
+    let first = oak.create_session(&oak, &[]);
+    assert!(lock(&oak, "acquire", &first));
+    let backups = Folder::new();
+    let file = save(&oak, &oak.token("admin"), &backups);
+    let second = oak.create_session(&oak, &[]);
+    assert!(lock(&oak, "release", &first) && lock(&oak, "acquire", &second));
+
+    assert!(restore(&oak, &["-all"], &file).success().contains("because of -all"));
+    assert!(oak.has_session(&first) && !oak.has_session(&second));
+    sleep(10);
+    assert!(!lock(&oak, "acquire", &first), "the program of the second session may still run");
+    sleep(7);
+    assert!(lock(&oak, "acquire", &first));
+}
+
+/// Returns a new installation with the key `name`, and its snapshot.
+fn installation(name: &'static str, backups: &Folder) -> (Site, String) {
+    let site = Site::joined(name, &[]);
+    site.administer("/v1/kv/name", &json!(name));
+    let file = save(&site, &site.token("admin"), backups);
+    (site, file)
+}
+
+fn snapshot_of_another_installation_needs_force_and_can_be_undone() {
+    let backups = [Folder::new(), Folder::new()];
+    let (oak, production) = installation("oak", &backups[0]);
+    let (elm, staging) = installation("elm", &backups[1]);
+    let roots = mesh_roots(&oak);
+    for flags in [&[][..], &["-all"], &["-dry-run"]] {
+        assert_is_foreign(restore(&oak, flags, &staging));
+    }
+    assert_eq!(read(&oak, "/v1/kv/name?raw"), "oak");
+
+    restore(&oak, &["-force"], &staging).success();
+    assert_eq!(read(&oak, "/v1/kv/name?raw"), "elm");
+    restore(&oak, &[], &production).success();
+    assert_eq!(read(&oak, "/v1/kv/name?raw"), "oak");
+    assert_eq!(mesh_roots(&oak), roots);
+    assert!(!works(&oak, &json!({"SecretID": elm.token("admin")})));
+    oak.wait_for_name(WEB, &[&oak]);
+    oak.wait_for_status(Finished::is_success);
+}
+
+fn new_servers_take_the_whole_snapshot_of_any_installation() {
+    let backups = Folder::new();
+    let (_, file) = installation("oak", &backups);
+    let elm = Site::joined("elm", &[]);
+    let ash = Site::joined("ash", &[&elm.invite(&[])]);
+    let restored = restore(&elm, &[], &file).success();
+    assert!(
+        restored.contains("The whole snapshot applies") && restored.contains("not an earlier state"),
+        "{restored}"
+    );
+    assert_eq!(read(&elm, "/v1/kv/name?raw"), "oak");
+    ash.wait_for_name(WEB, &[&elm, &ash]);
+
+    // A datacenter that only serves the names of its agents is in use, too.
+    let yew = Site::joined("yew", &[]);
+    set_clock(&yew, 2);
+    assert_is_foreign(restore(&yew, &[], &file));
+}
+
+fn rebuilt_and_rotated_servers_are_the_same_installation() {
+    let backups = Folder::new();
+    let (oak, file) = installation("oak", &backups);
+    let admin = oak.token("admin");
+    drop(oak);
+    let mut elm = Site::new("elm");
+    run(&mut elm.init(&["-restore", &file])).success();
+    elm.complete(&["-restore", &file]);
+    elm.folder.write("keys/admin.token", &admin);
+    elm.run(&["remove", "oak"]).success();
+    elm.run(&["rotate", "-yes"]).success();
+    elm.administer("/v1/kv/name", &json!("elm"));
+    restore(&elm, &[], &file).success();
+    assert_eq!(read(&elm, "/v1/kv/name?raw"), "oak");
+}
