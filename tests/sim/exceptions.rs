@@ -65,7 +65,6 @@ exceptions! {
     RestoreNeedsPrimary: Choice("backup.md", "A secondary datacenter needs [a token of the primary one]"),
     NewKeysWithLostData: KnownDefect("Untested: new keys while the catalog goes back, or a host or a token is lost for good."),
     InvitedHostLosesIdentity: KnownDefect("Untested: all invited servers are wiped, or a host is renamed, made foreign, or loses its token."),
-    ImageMissesRotation: KnownDefect("No leader can reach an early image from before a rotation, so it keeps serving its old catalog."),
     OnlyServerLosesData: KnownDefect("Untested: the only server of a datacenter is lost, wiped, recovered, or gets an older disk."),
     RecoveryOnReadReplica: KnownDefect("Untested: `raft recover` on a read replica, which then keeps a vote."),
     MistakeComesAlone: KnownDefect("Untested: a second fault beside one of tokens, clocks or identities."),

@@ -36,6 +36,8 @@ pub struct Round {
     pub is_resting: AtomicBool,
     /// The datacenters whose catalogs are about to go back. They may lose what clients send meanwhile.
     pub losing: Mutex<Vec<String>>,
+    /// Whether sessions and locks stay when a catalog goes back.
+    pub keeps_sessions: AtomicBool,
     /// A logical clock, which also provides unique values.
     clock: AtomicU64,
     /// Operations on the key and on the lock of each datacenter.
@@ -161,17 +163,21 @@ impl Client<'_> {
     }
 
     /// Returns whether the current operation may be lost. It then uses another key or lock, whose history is not judged.
-    fn may_be_lost(&self) -> bool {
-        self.losing.contains(&self.datacenter)
+    fn may_be_lost(&self, object: &str) -> bool {
+        self.losing.contains(&self.datacenter) && !(object == "lock" && self.keeps_sessions())
+    }
+
+    fn keeps_sessions(&self) -> bool {
+        self.round.keeps_sessions.load(Ordering::Relaxed)
     }
 
     fn path(&self, object: &str, parameters: &str) -> String {
-        let folder = if self.may_be_lost() { "lost/" } else { "" };
+        let folder = if self.may_be_lost(object) { "lost/" } else { "" };
         format!("/v1/kv/{}/{folder}{object}{parameters}", self.round.prefix)
     }
 
     fn record(&self, object: &'static str, from: u64, confirmed: bool, operation: Operation) {
-        if Exception::CatalogGoesBack.excuses(self.may_be_lost()) {
+        if Exception::CatalogGoesBack.excuses(self.may_be_lost(object)) {
             return;
         }
         let until = if confirmed { self.round.now() } else { u64::MAX };
@@ -246,7 +252,7 @@ impl Client<'_> {
         assert!(is_destroyed, "no agent destroys the session {session}");
         if response == Ok(json!(true)) {
             self.record("lock", release_from, !self.is_over(), Operation::Delete);
-        } else if response.is_err() && !self.may_be_lost() {
+        } else if response.is_err() && !self.may_be_lost("lock") {
             let event =
                 |operation| Event { from, until: self.round.now(), confirmed: !self.is_over(), operation };
             let events = [event(acquire), event(Operation::Delete)];
@@ -277,12 +283,13 @@ impl Client<'_> {
         ];
         let (method, path, body, datacenter, list) = &writes[self.random.usize(..writes.len())];
         if self.api.send(method, path, &body.to_string()).is_ok() {
+            let stays = *list == "/v1/session/list" && self.keeps_sessions();
             self.round.kept.lock().unwrap().push(Kept {
                 datacenter: datacenter.to_string(),
                 list,
                 name,
                 time: now(),
-                may_be_lost: self.losing.iter().any(|losing| losing == datacenter),
+                may_be_lost: !stays && self.losing.iter().any(|losing| losing == datacenter),
             });
         }
     }

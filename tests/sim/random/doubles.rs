@@ -4,12 +4,13 @@ use std::fs;
 
 use fastrand::Rng;
 
-use super::{choice, setup::Setup, trial::Trial};
+use super::{checks::check_writes, choice, setup::Setup, trial::Trial};
 use crate::{
+    exceptions::Exception,
     invited,
     simulator::{links::links, seed},
     site::{Site, sleep},
-    support::{Folder, run},
+    support::{Folder, Process, run},
     world::{PRIMARY, World},
 };
 
@@ -68,6 +69,28 @@ impl Double {
 pub fn start(site: &mut Site) {
     site.start();
     sleep(25);
+}
+
+/// Runs the image of the first server, which cannot verify the others after a rotation. They must keep working and report it.
+/// Then follows the advice of that problem.
+pub fn run_image_until_reported(world: &mut World) {
+    // With other ports, the judges treat this host as dead, and apply all rules to the other hosts.
+    Exception::HasOlderData.count();
+    let folder = world.hosts[0].folder.to_path_buf();
+    let mut agent = world.cli(0, &["agent", "-http-port=18500", "-dns-port=18600", "-grpc-port=18502"]);
+    let image = Process::start(agent.arg("-config-dir").arg(&folder));
+    let witness = world.servers(PRIMARY)[1];
+    world.wait("the report of the image", |world| {
+        sleep(2);
+        let status = run(&mut world.cli(witness, &["status"])).text();
+        if status.contains("before a rotation") { Ok(()) } else { Err(status + &image.log()) }
+    });
+    check_writes(world, false);
+    drop(image);
+
+    fs::remove_dir_all(world.hosts[0].data().join("raft")).unwrap();
+    run(world.cli(0, &["rejoin", &world.hosts[witness].address.to_string()]).env("LICTOR_DIR", &folder))
+        .success();
 }
 
 /// Copies the files of `lictor init`, without the settings that name the machine of the original.

@@ -6,6 +6,7 @@ use fastrand::Rng;
 use serde_json::json;
 
 use super::{
+    doubles,
     model::Suspension,
     routine, services,
     storm::{self, lose_power},
@@ -57,10 +58,15 @@ pub enum Fault {
     Wipe(Vec<usize>),
     /// The agents start again with copies of their data directories from before the fault.
     RollBack(Vec<usize>),
-    /// The first server is off for this many seconds, and boots from an image of the time when it was alone.
-    EarlyImage(u64),
-    /// An operator restores a snapshot of the datacenter of this host from before the fault.
+    /// The first server is off for a while, and boots from an image of the time when it was alone.
+    EarlyImage {
+        off_secs: u64,
+        misses_rotation: bool,
+    },
+    /// An operator restores a snapshot of the datacenter of this host from before the fault, with `-all`.
     Restore(usize),
+    /// An operator restores several snapshots without `-all`, so locks, sessions and answers are still judged.
+    RestoreWritten(usize),
     /// The hosts lose power, and with it what they have not synced.
     LosePower(Vec<usize>),
     /// The packets from and to the hosts are lost, delayed and reordered, but not so much that the hosts may fail.
@@ -99,7 +105,9 @@ impl Fault {
     /// Returns the datacenter that may lose the writes after [`Fault::prepare`].
     pub fn loses_writes(&self, world: &World) -> Option<String> {
         match self {
-            Fault::Restore(at) | Fault::Recover(at) => Some(world.hosts[*at].datacenter.clone()),
+            Fault::Restore(at) | Fault::RestoreWritten(at) | Fault::Recover(at) => {
+                Some(world.hosts[*at].datacenter.clone())
+            }
             Fault::Wipe(hosts) | Fault::RollBack(hosts) if hosts.len() > 1 => {
                 Some(world.hosts[hosts[0]].datacenter.clone())
             }
@@ -109,10 +117,11 @@ impl Fault {
 
     /// Returns the rules for answers that do not hold during this fault.
     pub fn suspensions(&self, world: &World) -> Vec<Suspension> {
-        let mut suspensions = Vec::from_iter(self.loses_writes(world).map(Suspension::CatalogGoesBack));
+        let replaced = self.loses_writes(world).filter(|_| !matches!(self, Fault::RestoreWritten(_)));
+        let mut suspensions = Vec::from_iter(replaced.map(Suspension::CatalogGoesBack));
         let without_replicas = match self {
             Fault::Wipe(hosts) => hosts.clone(),
-            Fault::EarlyImage(_) => vec![0],
+            Fault::EarlyImage { .. } => vec![0],
             Fault::Lose(at) | Fault::Foreign(at) => vec![*at],
             Fault::Recover(at) => world.servers(&world.hosts[*at].datacenter),
             Fault::NeverReached(servers) => world.others(&world.agents(&world.hosts[servers[0]].datacenter)),
@@ -121,7 +130,7 @@ impl Fault {
         suspensions.extend(without_replicas.into_iter().map(Suspension::LosesReplicas));
         suspensions.extend(match self {
             Fault::RollBack(hosts) if hosts.len() == 1 => Some(Suspension::HasOlderData(hosts[0])),
-            Fault::EarlyImage(_) => Some(Suspension::HasOlderData(0)),
+            Fault::EarlyImage { .. } => Some(Suspension::HasOlderData(0)),
             Fault::Foreign(at) => Some(Suspension::IsForeign(*at)),
             Fault::Token(TokenFault { user: User::Agent(at), .. }) => Some(Suspension::LacksRights(*at)),
             _ => None,
@@ -142,8 +151,9 @@ impl Fault {
                 | Rename(_)
                 | Wipe(_)
                 | RollBack(_)
-                | EarlyImage(_)
+                | EarlyImage { .. }
                 | Restore(_)
+                | RestoreWritten(_)
                 | Recover(_)
                 | Storm(_)
         )
@@ -153,7 +163,11 @@ impl Fault {
     pub fn keeps_data(&self) -> bool {
         !matches!(
             self,
-            Fault::Lose(_) | Fault::Wipe(_) | Fault::RollBack(_) | Fault::EarlyImage(_) | Fault::Foreign(_)
+            Fault::Lose(_)
+                | Fault::Wipe(_)
+                | Fault::RollBack(_)
+                | Fault::EarlyImage { .. }
+                | Fault::Foreign(_)
         )
     }
 
@@ -218,7 +232,7 @@ impl Fault {
                 return None;
             }
             Fault::Wipe(hosts) if hosts.len() > 1 => hosts[0],
-            Fault::Restore(at) => {
+            Fault::Restore(at) | Fault::RestoreWritten(at) => {
                 advance_serial(world, *at);
                 *at
             }
@@ -228,7 +242,7 @@ impl Fault {
             }
             _ => return None,
         };
-        Some(world.wait("a snapshot", |world| world.api(saved_at).send_as(ROOT, "GET", "/v1/snapshot", b"")))
+        Some(save(world, saved_at))
     }
 
     /// Starts the fault. `snapshot` is the result of [`Fault::prepare`].
@@ -247,6 +261,7 @@ impl Fault {
             Fault::Lose(at) => world.switch_off(&[*at]),
             Fault::Freeze(at) if world.hosts[*at].responds() => world.set_frozen(*at, true),
             Fault::Freeze(_) | Fault::Restore(_) => {}
+            Fault::RestoreWritten(at) => restore_recent_snapshots(world, *at),
             Fault::Cut { from, to, both_ways } => {
                 world.network.cut(from, to);
                 both_ways.then(|| world.network.cut(to, from));
@@ -277,12 +292,15 @@ impl Fault {
                 (1..20).for_each(|number| move_instance(world, servers[0], "other", number));
                 world.set_frozen(absent, false);
             }
-            Fault::EarlyImage(secs) => {
+            Fault::EarlyImage { off_secs, misses_rotation } => {
                 world.switch_off(&[0]);
                 world.network.machine(0).disk.boot();
-                thread::park_timeout(Duration::from_secs(*secs));
+                thread::park_timeout(Duration::from_secs(*off_secs));
                 world.roll_back(0);
                 world.network.heal();
+                if *misses_rotation {
+                    doubles::run_image_until_reported(world);
+                }
                 world.start(0);
             }
             Fault::LosePower(hosts) => {
@@ -346,13 +364,11 @@ impl Fault {
                 say(&format!("a join of the foreign server: {outcome:?}"));
             }
         }
-        let at = match self {
-            Fault::Restore(at) => *at,
-            Fault::Wipe(hosts) => hosts[0],
-            _ => return,
-        };
-        if let Some(snapshot) = snapshot {
-            world.restore(at, snapshot);
+        match (self, snapshot) {
+            (Fault::Restore(at), Some(snapshot)) => world.restore_all(*at, snapshot),
+            (Fault::RestoreWritten(at), Some(snapshot)) => world.restore(*at, snapshot),
+            (Fault::Wipe(hosts), Some(snapshot)) => world.restore(hosts[0], snapshot),
+            _ => {}
         }
     }
 
@@ -458,4 +474,17 @@ fn rename(world: &mut World, at: usize) {
     let current = NAME_SUFFIXES.iter().rposition(|suffix| name.ends_with(suffix)).unwrap();
     name.truncate(name.len() - NAME_SUFFIXES[current].len());
     name.push_str(NAME_SUFFIXES[(current + 1) % NAME_SUFFIXES.len()]);
+}
+
+fn save(world: &mut World, at: usize) -> Vec<u8> {
+    world.wait("a snapshot", |world| world.api(at).send_as(ROOT, "GET", "/v1/snapshot", b""))
+}
+
+/// Saves and restores so often that the clients hold a lock in some snapshots, and during some restores.
+fn restore_recent_snapshots(world: &mut World, at: usize) {
+    for _ in 0..12 {
+        let snapshot = save(world, at);
+        crate::site::sleep(1);
+        world.restore(at, &snapshot);
+    }
 }

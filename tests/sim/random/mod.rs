@@ -41,6 +41,7 @@ mod watch;
 use fastrand::Rng;
 
 use self::{
+    chores::Chore,
     doubles::beside_a_double,
     fault::Fault,
     setup::Setup,
@@ -48,7 +49,6 @@ use self::{
     trial::Trial,
 };
 use crate::{
-    exceptions::Exception,
     simulator::seed,
     world::{PRIMARY, Size},
 };
@@ -59,10 +59,11 @@ scenarios![
     short_storm_in_one_datacenter: 0..4,
     mass_failure: 0..2,
     blocked_connections: 0..2,
-    early_image: 0..2,
+    early_image: 0..3,
     single_server: small::SINGLE_SERVER_SEEDS,
     reboot_beside_fault: small::REBOOT_SEEDS,
     beside_a_double: 0..4,
+    restore_under_locks: 0..2,
 ];
 
 const TWO_DATACENTERS: &[Size] = &[(3, 2), (3, 1)];
@@ -117,9 +118,14 @@ fn early_image() {
         has_early_image: true,
         ..Setup::select(&mut random, TWO_DATACENTERS, true)
     };
-    Exception::ImageMissesRotation.excuses(setup.rotates);
-    let setup = Setup { rotates: false, ..setup };
-    Trial::run(&setup, |trial| trial.go_through(&[Fault::EarlyImage(random.u64(..40))], random));
+    // The rotation ends before the fault, because its command runs on the first server.
+    let misses_rotation = setup.rotates;
+    Trial::run(&Setup { rotates: false, ..setup }, |trial| {
+        if misses_rotation {
+            Chore::rotation(trial.world).finish(trial.world);
+        }
+        trial.go_through(&[Fault::EarlyImage { off_secs: random.u64(..40), misses_rotation }], random)
+    });
 }
 
 fn storm() {
@@ -135,4 +141,15 @@ fn run_storm(sizes: &[Size], faults: std::ops::Range<usize>) {
     let mut random = Rng::with_seed(seed());
     let setup = Setup::select(&mut random, sizes, true);
     Trial::run(&setup, |trial| trial.go_through(&[Fault::Storm(random.usize(faults))], random));
+}
+
+/// Even seeds restore the primary datacenter, and odd ones the secondary one.
+fn restore_under_locks() {
+    let mut random = Rng::with_seed(seed());
+    let setup = Setup::select(&mut random, TWO_DATACENTERS, true);
+    Trial::run(&setup, |trial| {
+        let agents = trial.world.agents([PRIMARY, "dc2"][seed() as usize % 2]);
+        let fault = Fault::RestoreWritten(agents[random.usize(..agents.len())]);
+        trial.go_through(&[fault], random);
+    });
 }

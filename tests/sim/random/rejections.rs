@@ -305,7 +305,7 @@ const SMALL_CASES: &[Case] = &[
             }
             round.is_over.store(true, Relaxed);
         });
-        trial.world.restore(0, &snapshot);
+        trial.world.restore_all(0, &snapshot);
         // An empty folder cannot be listed.
         trial.world.wait("a key", |world| world.api(0).put("/v1/kv/kept/other", "1"));
         check_round(trial.world, &round);

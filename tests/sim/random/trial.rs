@@ -119,6 +119,7 @@ impl Trial<'_> {
 
         let round = Round::new();
         round.losing.lock().unwrap().clone_from(&losing);
+        round.keeps_sessions.store(matches!(faults, [Fault::RestoreWritten(_), ..]), Relaxed);
         let mut chores = std::mem::take(&mut self.chores);
         thread::scope(|scope| {
             for client in clients(self.world, &self.watch, &round, faults, &mut random) {
