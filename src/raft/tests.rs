@@ -9,6 +9,7 @@ mod failover;
 mod formats;
 mod formats_access;
 mod formats_mesh;
+mod formats_restore;
 mod formats_secrets;
 mod reserve;
 mod sim_disks;
