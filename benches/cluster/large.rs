@@ -144,14 +144,15 @@ fn measure_followers(server: &Served, writer: &mut Writer) -> Outcome<()> {
     }
 
     let folder = Folder::new();
-    let snapshot = |verb: &str| -> Outcome<()> {
+    let snapshot = |verb: &str, flags: &[&str]| -> Outcome<()> {
         let mut command = Command::new(LICTOR);
-        command.args(["snapshot", verb, &format!("-http-addr={}", server.http)]).arg(folder.join("snapshot"));
+        command.args(["snapshot", verb, &format!("-http-addr={}", server.http)]);
+        command.args(flags).arg(folder.join("snapshot"));
         command.output()?.status.success().then_some(()).ok_or(format!("snapshot {verb} failed").into())
     };
-    snapshot("save")?;
+    snapshot("save", &[])?;
     let (start, copies) = (Instant::now(), received.complete_copies.load(Relaxed));
-    snapshot("restore")?;
+    snapshot("restore", &["-all"])?;
     wait_until(|| received.complete_copies.load(Relaxed) >= copies + FOLLOWERS)?;
     row("time of a restore, until they all have the catalog", start.elapsed().as_secs_f64(), "s");
     stop.cancel();
