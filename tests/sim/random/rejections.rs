@@ -27,7 +27,7 @@ use super::{
     solo::{self, Placement},
     states::check_states,
     trial::{Trial, check_round, check_sizes, clients},
-    undo::Mistakes,
+    undo::{self, Mistakes},
     verdict::{check_green, check_lasting_faults},
 };
 use crate::{
@@ -254,7 +254,7 @@ const CASES: &[Case] = &[
     ("Error reading snapshot", |trial| {
         let directory = trial.world.hosts[0].data().join("backups/.undo");
         fs::create_dir_all(&directory).unwrap();
-        fs::write(directory.join("before-delete-keys"), "damaged").unwrap();
+        fs::write(directory.join(undo::FILE_START), "damaged").unwrap();
         Mistakes::new(trial.world).finish(trial.world);
     }),
 ];

@@ -18,6 +18,8 @@ pub struct Mistakes {
 }
 
 const KEYS: usize = 10;
+/// Start of the names of these undo files. It ends with the CRC-32 of `mistake`, so the deletions of other clients do not match.
+pub const FILE_START: &str = "before-delete-keys-f01d87b1";
 
 impl Mistakes {
     pub fn new(world: &World) -> Mistakes {
@@ -38,7 +40,7 @@ impl Mistakes {
             let files = world.wait("an undo file", |world| {
                 let all = fs::read_dir(world.hosts[at].data().join("backups/.undo")).into_iter().flatten();
                 let paths = all.map(|file| file.unwrap().path().display().to_string());
-                let own = Vec::from_iter(paths.filter(|path| path.contains("/before-delete-keys")));
+                let own = Vec::from_iter(paths.filter(|path| path.contains(FILE_START)));
                 if own.is_empty() { Err(format!("{} has none", world.hosts[at].name)) } else { Ok(own) }
             });
             for file in files {
