@@ -25,7 +25,7 @@ use lictor_raft::{ArchiveForm, detect_consul_archive, read_archive};
 pub const ROUTES: &[Route] = &[
     Route::new("/v1/snapshot", &["GET", "PUT"], Write(Resource::Acl), Write(Resource::Acl), Repeat::Never,
         |call| Box::pin(snapshot(call))).rejects(Enterprise::None).body(BodyRule::STREAM),
-    Route::new("/v1/snapshot/dry-run", &["PUT"], Write(Resource::Acl), Write(Resource::Acl), Repeat::Never,
+    Route::put("/v1/snapshot/dry-run", Write(Resource::Acl), Repeat::Never,
         |call| Box::pin(restore(call, true))).rejects(Enterprise::None).body(BodyRule::STREAM),
 ];
 
