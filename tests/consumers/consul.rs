@@ -138,7 +138,10 @@ fn older_program_handles_snapshots_without_the_mesh() {
 fn check_snapshot(agent: &Agent, [saver, inspector, restorer]: [&Path; 3]) {
     let folder = Folder::new();
     let snapshot = |program: &Path, verb: &str| {
-        run(command(program, agent.http()).current_dir(&folder).args(["snapshot", verb, "file"])).success()
+        let finished =
+            run(command(program, agent.http()).current_dir(&folder).args(["snapshot", verb, "file"]));
+        assert!(finished.is_success(), "{}", finished.text());
+        finished.stdout
     };
     agent.put_ok("/v1/kv/a", "saved");
     assert!(snapshot(saver, "save").starts_with("Saved and verified snapshot to index "));
