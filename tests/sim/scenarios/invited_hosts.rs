@@ -357,10 +357,10 @@ fn root_explains_and_maintains_without_servers() {
     ash.start();
     sleep(5);
     assert!(ash.run(&["explain", "web"]).success().contains(&ash.address.to_string()));
-    for target in ["-service=web", "-service="] {
-        ash.run(&["maint", "-enable", target]).success();
+    for target in [&["-service=web"][..], &[]] {
+        ash.run(&[&["maint", "-enable"], target].concat()).success();
         assert!(ash.run(&["maint"]).success().contains("Reason"));
-        ash.run(&["maint", "-disable", target]).success();
+        ash.run(&[&["maint", "-disable"], target].concat()).success();
     }
     let token = ash.token("host");
     assert_eq!(ash.request(&token, "PUT", "/v1/agent/service/register", r#"{"Name": "web"}"#).0, 403);
