@@ -19,7 +19,7 @@ pub async fn after_deletion(client: &Client, response: &Response, prefix: &str) 
     if prefix.is_empty() {
         print_error("The prefix was empty, so all keys of the datacenter were deleted.");
     }
-    // The command removes one slash.
+    // `snapshot recover` strips one leading slash from its prefix.
     let slash = if prefix.is_empty() || prefix.starts_with('/') { "/" } else { "" };
     let command = format!("recover -prefix={}", shell_word(&format!("{slash}{prefix}")));
     match describe(client, response, "get the keys back", &command).await {
@@ -29,7 +29,7 @@ pub async fn after_deletion(client: &Client, response: &Response, prefix: &str) 
     }
 }
 
-/// If the restore has needed `-force`, the way back needs it, too.
+/// Prints how to undo a restore. The printed command repeats `-force` if the restore had that flag.
 pub async fn after_restore(client: &Client, response: &Response, is_forced: bool) {
     let command = if is_forced { "restore -force" } else { "restore" };
     if let Some(text) = describe(client, response, "undo this restore", command).await {

@@ -65,7 +65,7 @@ pub struct Order {
     pub changes_set: bool,
     /// Whether the host is a server of a secondary datacenter, and root has named a server of the primary one.
     names_primary: bool,
-    /// Whether such a host gets another set of primary servers.
+    /// Whether a server of a secondary datacenter moves to another set of primary servers.
     changes_primary: bool,
     datacenter_id: Option<Uuid>,
     removed_servers: BTreeSet<Uuid>,

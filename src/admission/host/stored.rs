@@ -27,7 +27,7 @@ pub struct Stored {
     pub(super) replication_token: Secret,
     /// The last known servers of the primary datacenter, on a server of another one.
     pub(super) primary_servers: BTreeSet<SocketAddr>,
-    /// The datacenter ID of those servers.
+    /// The datacenter ID of `primary_servers`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) primary_id: Option<Uuid>,
     /// The keys of the servers to which `lictor rejoin` has moved this server. Its catalog has copied their removal from the

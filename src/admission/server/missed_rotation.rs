@@ -23,7 +23,7 @@ struct MissingServer {
     key: Uuid,
 }
 
-/// Reports such servers while this one leads. Never returns.
+/// Reports the servers that missed a rotation, while this server leads. Never returns.
 pub async fn report(context: Arc<Context>, raft: Raft) {
     let job = context.cluster.supervisor().job(Code::ServerMissedRotation);
     let driver = context.driver("looking for servers that missed a rotation").every(SLOW);

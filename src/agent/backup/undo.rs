@@ -55,7 +55,7 @@ impl Undo {
         Run::Again(Duration::ZERO)
     }
 
-    /// Tries only once, because a waiting catalog takes memory. The scheduled backups report a disk that keeps failing.
+    /// Saves an undo file without retries, because a waiting catalog takes memory. Scheduled backups report a failing disk.
     async fn save(&self, erasure: Erasure) -> UndoState {
         let Some(settings) = self.backups.settings.borrow().clone() else {
             return UndoState::Skipped("its backups are turned off".into());

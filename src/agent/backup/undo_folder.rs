@@ -26,7 +26,7 @@ struct Stored {
 const DIRECTORY: &str = ".undo";
 const RESTORE: &str = "before-restore";
 const ALL_KEYS: &str = "before-delete-all";
-/// Start of the labels of other deletions. The area follows.
+/// Start of the label for a deletion of many keys. A hash of their first letters follows.
 const MANY_KEYS: &str = "before-delete-keys";
 /// The starts of the labels, and how many files with each are kept.
 const KEPT: [(&str, usize); 3] = [(RESTORE, 4), (ALL_KEYS, 4), (MANY_KEYS, 8)];

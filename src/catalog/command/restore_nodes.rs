@@ -24,7 +24,7 @@ impl Catalog {
 }
 
 impl Write<'_> {
-    /// Gives the nodes that operators have registered their state in the snapshot.
+    /// Resets the nodes that operators have registered to their state in the snapshot.
     pub(super) fn bring_nodes_back(&mut self, snapshot: &Catalog) {
         let before = self.catalog.clone();
         let returns = |saved: &NodeEntry| {

@@ -22,7 +22,7 @@ pub struct Term {
     /// Receives the result of each write, so that no duty can fail unnoticed.
     writes: Job,
     date: AgreedDate,
-    /// Receives the locks that the duties end.
+    /// Records an event when a write of the leader ends a session that holds a lock.
     events: Option<WriteEvents>,
 }
 

@@ -20,7 +20,7 @@ impl Server {
     }
 
     pub(super) async fn share_events(self: Arc<Self>) {
-        // The period repeats failed calls. They are no problem of their own, and servers before 0.4.0 reject all of them.
+        // Failed calls are retried periodically and not reported, because servers before 0.4.0 reject all of them.
         let driver = Driver::new(&self.supervisor, "sharing events with the other servers")
             .on_change(self.write_events().subscribe())
             .on_change(self.raft.leadership())
@@ -36,7 +36,7 @@ impl Server {
         driver.run(share).await
     }
 
-    /// Takes and returns how many of this server's events each server has, by Raft ID.
+    /// Sends new events to all other servers. `sent` and the result count the events that each has received, by Raft ID.
     async fn share_with_all(&self, sent: &BTreeMap<u64, u64>) -> BTreeMap<u64, u64> {
         let mut calls = Vec::new();
         for server in self.current_peers().into_iter().filter(|server| server.id != self.raft.id()) {
@@ -46,7 +46,7 @@ impl Server {
         join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// Takes and returns how many of this server's events another one has. That is `None` until its events were fetched.
+    /// Sends new events to one server, and returns how many it has received. If `sent` is `None`, fetches its events first.
     async fn share_with(&self, address: SocketAddr, sent: Option<u64>) -> Option<u64> {
         if sent.is_none() {
             let request = SharedEvents { events: Vec::new(), wants_all: true };

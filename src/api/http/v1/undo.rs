@@ -1,4 +1,4 @@
-//! Tells a client which undo file this server has saved for its write.
+//! Names the undo file of a write in the response to that write.
 
 use std::time::Duration;
 

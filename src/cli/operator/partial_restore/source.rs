@@ -1,4 +1,4 @@
-//! Reads the snapshot. One of lictor is read twice, so that its keys take no memory: first to verify it, then for the keys.
+//! Reads a snapshot. lictor's own format is verified first and then streamed, so that its keys take no memory.
 
 use std::{
     error::Error,
