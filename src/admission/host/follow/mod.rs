@@ -353,7 +353,10 @@ impl Follower {
         // The servers that this host remembers get the first attempt.
         let heard =
             if self.attempts > 0 && self.is_lost() { self.fetcher.heard_servers().await } else { Vec::new() };
-        let answers = self.ask(request, is_lost, further, &heard).await;
+        // This host may have missed a rotation, and it cannot ask these servers again before it has joined.
+        let needs_credential = request.needs_credential || !heard.is_empty();
+        let request = SecretsRequest { needs_credential, ..request.clone() };
+        let answers = self.ask(&request, is_lost, further, &heard).await;
         let chosen = choose(&self.fetcher.keeper.stored(), &answers);
         match &chosen {
             Ok((response, from)) => {
