@@ -11,8 +11,11 @@ const HOLDERS_KEY: &[u8] = b".lock";
 impl Catalog {
     /// Returns whether a running program may rely on this key as its lock.
     fn is_lock_in_use(&self, key: &[u8]) -> bool {
-        let is_held = |entry: &Entry| entry.session.is_some() || self.lists_living_holder(entry);
-        self.lock_delay(key).is_some() || self.entry(key).is_some_and(|entry| is_held(entry))
+        self.lock_delay(key).is_some() || self.has_holder(key)
+    }
+
+    fn has_holder(&self, key: &[u8]) -> bool {
+        self.entry(key).is_some_and(|entry| entry.session.is_some() || self.lists_living_holder(entry))
     }
 
     /// Returns whether this is the list of a semaphore with a holder that has a session, or is still in its lock delay.
@@ -43,7 +46,12 @@ impl Write<'_> {
             }
         }
         for saved in snapshot.entries() {
-            if before.is_lock_in_use(&saved.key) || snapshot.ends_with_session(saved) {
+            let stays = match saved.session {
+                // The delay may come from the restore that this one undoes. It continues, so no session gets the lock.
+                Some(_) => before.has_holder(&saved.key) || snapshot.ends_with_session(saved),
+                None => before.is_lock_in_use(&saved.key),
+            };
+            if stays {
                 continue;
             }
             let current = before.entry(&saved.key).map(|entry| &**entry);

@@ -86,6 +86,14 @@ fn command(catalog: &Catalog, words: &[&str]) -> Command {
         ["login", accessor, policy, method] => {
             put_token(Token { is_local: true, auth_method: method.into(), ..token(accessor, policy) })
         }
+        ["host", accessor, node] => {
+            let host = crate::HostIdentity {
+                node: node.into(),
+                datacenter: self::node(node).datacenter,
+                ..Default::default()
+            };
+            put_token(Token { host: Some(host.into()), ..token(accessor, "1") })
+        }
         ["untoken", accessor] => delete(RecordKey::AclTokens(id(accessor))),
         _ => panic!("unknown write: {words:?}"),
     }
