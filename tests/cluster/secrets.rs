@@ -157,6 +157,24 @@ fn removals_work_between_this_version_and_the_released_one() {
 }
 
 #[test]
+fn released_server_joins_after_a_restore_and_follows_the_next_one() {
+    let Some(released) = released_program() else { return };
+    let oak = Site::join("oak", Path::new(LICTOR), &[]);
+    let file = oak.folder.join("saved.snap").display().to_string();
+    let admin = format!("-token={}", oak.read("keys/admin.token"));
+    oak.run_until(&["kv", "put", "name", "first"], "Success");
+    oak.run_until(&["snapshot", "save", &file], "Saved");
+    oak.run_until(&["snapshot", "restore", &file], "Restored");
+    oak.run_until(&["kv", "put", "name", "second"], "Success");
+
+    let elm = Site::join("elm", &released, &[&oak.invite(&["-server"])]);
+    elm.run_until(&["kv", "get", &admin, "-stale", "name"], "second");
+    let restored = run(&mut oak.command(&["snapshot", "restore", &file])).success();
+    assert!(restored.contains("a server runs 0.3.0"), "{restored}");
+    elm.run_until(&["kv", "get", &admin, "-stale", "name"], "first");
+}
+
+#[test]
 fn released_datacenters_are_upgraded_and_rotated_under_load() {
     let Some(released) = first_released_program() else { return };
     let oak = Site::join("oak", &released, &[]);

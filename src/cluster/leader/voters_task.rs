@@ -151,6 +151,7 @@ impl VotersTask {
                         continue;
                     }
                     Action::AddLearner(server) => {
+                        raft.prepare_for_version(server.command_version).await;
                         raft.prepare_for_new_server().await;
                         obsolete = former_names(&view.get(), server.node_id);
                         version = server.command_version;
