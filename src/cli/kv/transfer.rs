@@ -15,6 +15,7 @@ use crate::{
     output::{Progress, print, print_exact, reformat},
 };
 use lictor_api::http::clean_path;
+use lictor_catalog::is_printable;
 use lictor_io::plain_text;
 
 #[derive(Args)]
@@ -118,7 +119,7 @@ fn clean(key: &str) -> String {
 
 /// Returns whether the path of a request can name this key.
 pub fn fits_in_path(key: &str) -> bool {
-    clean(key) == key && !key.contains(char::is_control)
+    clean(key) == key && key.chars().all(is_printable)
 }
 
 /// Returns the request that writes a key. It is a transaction if no path can name the key.

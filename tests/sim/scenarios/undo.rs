@@ -254,9 +254,10 @@ fn recovery_leaves_locks_and_newer_values_alone() {
     put(&format!("app/leader?acquire={}", session("delete")), "old");
     put(&format!("app/released?acquire={}", session("release")), "old");
     put("app/pool/.lock", r#"{"Limit":1,"Holders":{"a":true}}"#);
-    transact(&oak, "set", ["app//odd".into()]);
+    transact(&oak, "set", ["app//odd".into(), "alone/no\u{a0}break".into()]);
     let file = save(&oak);
     delete(&oak, "").success();
+    assert_prints(&recover(&oak, &["-prefix=alone/", &file]), &["Added: 1 key"]);
     put("app/changed", "new");
     put("app/added", "new");
     put(&format!("app/locked?acquire={}", session("release")), "new");
