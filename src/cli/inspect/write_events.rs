@@ -21,7 +21,7 @@ pub async fn read_or_warn(client: &Client) -> Vec<Value> {
     })
 }
 
-/// Asks the leader, which has the newest events, or else any server. Agents before 0.4.0 have none.
+/// Asks the leader, which has the newest events, or else any server.
 pub async fn read(client: &Client) -> Result<Vec<Value>, ClientError> {
     let request = || Request::get("/v1/operator/events").deadline(SERVER_WAIT);
     let result = match client.read(request().for_administrator()).await {
@@ -32,7 +32,12 @@ pub async fn read(client: &Client) -> Result<Vec<Value>, ClientError> {
         }
         result => result,
     };
-    if matches!(result, Err(ClientError::Status(404, _))) { Ok(Vec::new()) } else { result }
+    match result {
+        Err(ClientError::Status(404, _)) => {
+            Err(ClientError::Failed("this agent and the leader need lictor 0.4.0".into()))
+        }
+        result => result,
+    }
 }
 
 /// Prints an event of the servers or of the agent.
