@@ -24,7 +24,10 @@ use crate::{
     undo_hint,
 };
 use lictor_api::http::DECODERS;
-use lictor_cluster::{COMPATIBLE_VERSION, restore::Report};
+use lictor_cluster::{
+    COMPATIBLE_VERSION,
+    restore::{Report, Scope},
+};
 use lictor_consul::snapshot::{Omission, ProtocolChange, Snapshot};
 use lictor_io::{atomic_file::create_private, disk, net::reason, plain_text::read_data_file};
 use lictor_raft::{ArchiveHead, ArchiveSummary, detect_consul_archive, inspect_archive, write_archive};
@@ -66,7 +69,7 @@ pub struct Restore {
     /// print what would be added, changed and deleted, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// accept a snapshot of another installation, and keep the token of this command
+    /// accept a snapshot of another installation or datacenter, and keep the token of this command
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -222,7 +225,8 @@ pub async fn restore(client: Client, Restore { accept_loss, all, dry_run, force,
     {
         print_error(TOKEN_REPLACED);
     }
-    undo_hint::after_restore(&client, &response, force).await;
+    let was_foreign = force && report.is_none_or(|report| report.scope != Scope::Written);
+    undo_hint::after_restore(&client, &response, was_foreign).await;
     print("Restored snapshot")
 }
 

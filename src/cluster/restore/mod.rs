@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use lictor_catalog::{Catalog, Mismatch, Refusal, RestoreRule, Token};
+use lictor_catalog::{Catalog, Mismatch, Refusal, RestoreRule, Text, Token};
 
 pub use differences::{Difference, Names};
 pub use scope::Scope;
@@ -17,10 +17,12 @@ pub use scope::Scope;
 pub struct Order {
     /// Whether the whole snapshot is restored even in a running datacenter.
     pub wants_all: bool,
-    /// Whether a snapshot of another installation is accepted.
+    /// Whether a snapshot of another installation or datacenter is accepted.
     pub is_forced: bool,
     /// Whether the restore is only described.
     pub is_dry_run: bool,
+    /// Name of the datacenter that gets the snapshot.
+    pub datacenter: Text,
     /// Whether this datacenter copies records from a primary one.
     pub is_secondary: bool,
     /// The token of the request. `None` without access control.
@@ -53,6 +55,10 @@ pub(crate) enum PlanError {
         "nothing was restored, because the snapshot is from another installation of lictor; expected one of these servers. Check the file with `lictor snapshot inspect`, or add -force to replace all data with it"
     )]
     OtherInstallation,
+    #[error(
+        "nothing was restored, because the snapshot is from the datacenter {found:?}; expected one from {own:?}. Select its datacenter with -datacenter, or add -force to replace all data here"
+    )]
+    OtherDatacenter { found: String, own: String },
     #[error(transparent)]
     Rows(#[from] Mismatch),
     #[error(transparent)]
@@ -69,8 +75,16 @@ impl Order {
         now: u64,
     ) -> Result<Plan, PlanError> {
         let is_foreign = scope::is_other_installation(&snapshot, current);
-        if is_foreign && !self.is_forced && !scope::is_unused(current, now) {
-            return Err(PlanError::OtherInstallation);
+        if !self.is_forced && !scope::is_unused(current, now) {
+            if is_foreign {
+                return Err(PlanError::OtherInstallation);
+            }
+            if let Some(found) = scope::other_datacenter(&snapshot, current, &self.datacenter) {
+                return Err(PlanError::OtherDatacenter {
+                    found: found.into(),
+                    own: self.datacenter.to_string(),
+                });
+            }
         }
         let knows_rules = command_version >= RestoreRule::VERSION;
         let scope = Scope::of(&snapshot, current, self.wants_all, knows_rules);

@@ -58,9 +58,19 @@ fn has_same_id(snapshot: &Catalog, current: &Catalog) -> bool {
 /// All datacenters of an installation have the tokens of its hosts. Their accessor IDs outlast a rotation, a removal and the
 /// replacement of all servers.
 pub(super) fn is_other_installation(snapshot: &Catalog, current: &Catalog) -> bool {
-    let are_invited = [snapshot, current].iter().all(|catalog| host_tokens(catalog).next().is_some());
     let share_a_host = host_tokens(snapshot).any(|token| current.token(token.accessor).is_some());
-    are_invited && !share_a_host && !has_same_id(snapshot, current)
+    are_invited(snapshot, current) && !share_a_host && !has_same_id(snapshot, current)
+}
+
+/// Returns the datacenter of the snapshot's servers, if both catalogs come from `lictor init` and its name is not `own`.
+pub(super) fn other_datacenter<'a>(snapshot: &'a Catalog, current: &Catalog, own: &str) -> Option<&'a str> {
+    let mut names = snapshot.service("consul")?.instances().map(|server| &*server.node.datacenter);
+    let name = names.find(|name| !name.is_empty())?;
+    (name != own && are_invited(snapshot, current) && !has_same_id(snapshot, current)).then_some(name)
+}
+
+fn are_invited(snapshot: &Catalog, current: &Catalog) -> bool {
+    [snapshot, current].iter().all(|catalog| host_tokens(catalog).next().is_some())
 }
 
 fn host_tokens(catalog: &Catalog) -> impl Iterator<Item = &Token> {

@@ -13,6 +13,8 @@ scenarios![
     restore_of_everything_waits_for_the_lock_delay,
     snapshot_of_another_installation_needs_force_and_can_be_undone,
     new_servers_take_the_whole_snapshot_of_any_installation,
+    each_write_of_an_operator_ends_the_time_as_new_servers,
+    snapshot_of_another_datacenter_needs_force,
     rebuilt_and_rotated_servers_are_the_same_installation,
 ];
 
@@ -168,4 +170,38 @@ fn rebuilt_and_rotated_servers_are_the_same_installation() {
     elm.administer("/v1/kv/name", &json!("elm"));
     restore(&elm, &[], &file).success();
     assert_eq!(read(&elm, "/v1/kv/name?raw"), "oak");
+}
+
+fn each_write_of_an_operator_ends_the_time_as_new_servers() {
+    let backups = Folder::new();
+    let (_, file) = installation("oak", &backups);
+    let writes = [
+        ("elm", "/v1/acl/token", json!({})),
+        ("yew", "/v1/catalog/register", json!({"Node": "db", "Address": "192.0.2.1"})),
+        ("ash", "/v1/config", json!({"Kind": "service-defaults", "Name": "web"})),
+    ];
+    for (name, path, body) in writes {
+        let site = Site::joined(name, &[]);
+        site.administer(path, &body);
+        assert_is_foreign(restore(&site, &[], &file));
+    }
+}
+
+fn snapshot_of_another_datacenter_needs_force() {
+    let backups = Folder::new();
+    let (oak, _) = installation("oak", &backups);
+    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    oak.wait_for_name("consul.service.dc2.consul.", &[&far]);
+    let file = backups.join("dc2.snap").display().to_string();
+    oak.run(&["snapshot", "save", "-datacenter=dc2", &file]).success();
+    let refused = restore(&oak, &[], &file);
+    assert!(refused.stderr.contains(r#"datacenter "dc2"; expected one from "dc1""#), "{refused:?}");
+    assert_eq!(oak.request(&oak.token("admin"), "PUT", "/v1/snapshot?dry-run", "").0, 400);
+    restore(&oak, &["-datacenter=dc2"], &file).success();
+
+    let forced = restore(&oak, &["-force"], &file).success();
+    let undo = forced.lines().find_map(|line| line.strip_prefix("  lictor ")).unwrap();
+    oak.run(&Vec::from_iter(undo.split(' '))).success();
+    assert_eq!(read(&oak, "/v1/kv/name?raw"), "oak");
+    assert_eq!(read(&oak, "/v1/catalog/node/far"), Value::Null);
 }

@@ -35,7 +35,13 @@ const PIECES_MAX: usize = 8;
 const NAMED_MAX: usize = 10;
 
 async fn snapshot(call: Call) -> Outcome {
-    if call.is_get() { save(call).await } else { restore(call, false).await }
+    if call.is_get() {
+        return save(call).await;
+    }
+    if call.query.has("dry-run") {
+        return Err(HttpError::bad("nothing was restored; for a dry run, use /v1/snapshot/dry-run"));
+    }
+    restore(call, false).await
 }
 
 async fn save(call: Call) -> Outcome {
@@ -61,6 +67,7 @@ async fn restore(mut call: Call, is_dry_run: bool) -> Outcome {
         wants_all: call.flag("all")?,
         is_forced: call.flag("force")?,
         is_dry_run,
+        datacenter: call.api.datacenter().clone(),
         is_secondary: call.api.cluster.token_resolver().primary_datacenter() != call.api.datacenter(),
         caller: call.authorization.as_ref().map(|authorization| authorization.token().clone()),
     };
