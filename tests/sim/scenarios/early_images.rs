@@ -12,7 +12,7 @@ use crate::{
 };
 
 scenarios![
-    image_starts_again_from_the_leader: 0..4,
+    image_starts_again_from_the_leader: 0..12,
     image_that_has_run_alone_starts_again: 0..2,
     server_without_a_quorum_refuses_the_image: 0..2,
     image_with_bootstrap_creates_no_second_datacenter,

@@ -24,6 +24,7 @@ fn secrets(line: &str) -> HostSecrets {
         rotation: Rotation { number: value(line, "rotation", "1").parse().unwrap(), ..Rotation::default() },
         authority: value(line, "authority", "a").into(),
         server_keys: ids(value(line, "lists", "ABC")),
+        primary_id: ids(value(line, "primary-id", "")).pop_first(),
         ..HostSecrets::default()
     }
 }
