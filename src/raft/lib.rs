@@ -49,7 +49,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use openraft::{Config, LogId, SnapshotPolicy};
 use tokio::{
-    sync::{mpsc, watch},
+    sync::watch,
     task::JoinHandle,
     time::{Instant, sleep_until, timeout},
 };
@@ -98,6 +98,7 @@ pub use storage::recover::Recovery;
 pub use types::Types;
 pub use writes::failures::Stall;
 pub use writes::propose_error::ProposeError;
+pub use writes::queue::Backlog;
 
 /// Settings of Raft on this server.
 #[derive(Clone, Debug, PartialEq)]
@@ -130,7 +131,7 @@ impl Settings {
 /// Handle to Raft on this server. Clones share the same state.
 #[derive(Clone)]
 pub struct Raft {
-    proposals: mpsc::Sender<batch::Proposal>,
+    proposals: Arc<batch::Proposals>,
     published: Published,
     waiters: Arc<Waiters>,
     recent_changes: RecentChanges,
@@ -184,8 +185,6 @@ pub struct Status {
     pub last_index: u64,
 }
 
-/// Maximum number of waiting commands. Further ones fail, because the server is overloaded.
-const PROPOSALS_MAX: usize = 1024;
 /// Maximum time until this server is the leader and has applied its log. It depends only on the disk.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -274,11 +273,10 @@ impl Raft {
             counters: counters.clone(),
         };
         let freshness = elections.freshness.clone();
-        let (proposals, waiting) = mpsc::channel(PROPOSALS_MAX);
         let compaction = compaction::Compaction::new(log.clone(), snapshots.clone(), log_bytes_max);
         let compaction = compaction.run(consensus.clone(), shutdown.clone());
         let raft = Raft {
-            proposals,
+            proposals: Arc::default(),
             published,
             waiters,
             recent_changes: changes,
@@ -306,7 +304,7 @@ impl Raft {
             let elections = reserved.run(elections.run(shutdown.clone()));
             // Compaction wakes after each message of openraft, which costs little only on the same thread.
             let compaction = reserved.run(compaction);
-            let _have_stopped = tokio::join!(elections, compaction, writer.run(waiting, shutdown));
+            let _have_stopped = tokio::join!(elections, compaction, writer.run(shutdown));
             drop(thread);
             match own.network.stop_reason().filter(|_| folder.is_dir()) {
                 Some(StopReason::LogIsIncomplete) => Storage::move_aside(&folder),

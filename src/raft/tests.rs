@@ -142,7 +142,8 @@ async fn log_size_is_bounded() {
 #[tokio::test]
 async fn excess_proposals_fail_immediately() {
     let raft = TestServer::new().await;
-    let mut all: Vec<_> = (0..PROPOSALS_MAX).map(|_| Box::pin(raft.propose(register("ash", 80)))).collect();
+    let mut all: Vec<_> =
+        (0..writes::queue::HOST_COMMANDS_MAX).map(|_| Box::pin(raft.propose(register("ash", 80)))).collect();
     for proposal in &mut all {
         assert_eq!(poll_once(proposal).await, None);
     }

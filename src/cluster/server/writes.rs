@@ -179,7 +179,7 @@ impl Server {
                 false => match self.check_cost(&command) {
                     Ok(()) => {
                         let expected = self.write_events().expect(&self.raft.catalog(), &command, actor);
-                        let result = self.raft.propose(command).await;
+                        let result = self.raft.propose_by(actor, command).await;
                         expected.finish(result.as_ref());
                         result?
                     }

@@ -3,31 +3,30 @@
 //! Only one entry is written at a time. Meanwhile the next commands are collected. This allows about six
 //! times as many writes as one entry for each command.
 
-use std::time::Duration;
+use std::{sync::Mutex, time::Duration};
 
 use tokio::{
-    sync::{mpsc, oneshot, watch},
-    time::{Instant, timeout},
+    sync::{Notify, oneshot, watch},
+    time::{Instant, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{propose_error::REPLY_TIMEOUT, reserve::may_use_reserve};
-use crate::{Leadership, ProposeError, Raft, encoded::command_bytes, storage::disk_space::Space};
+use super::{
+    propose_error::REPLY_TIMEOUT,
+    queue::{Backlog, Proposal, Queue},
+    reserve::may_use_reserve,
+};
+use crate::{Leadership, ProposeError, Raft, storage::disk_space::Space};
 use lictor_catalog::{Command, PORTS_VERSION, Reply, Subscribe};
+use lictor_io::mutex::lock;
+use lictor_rpc::Actor;
 
-pub struct Proposal {
-    command: Command,
-    /// The command is valid only in this term. `None` if it is valid under any leader.
-    term: Option<u64>,
-    bytes: usize,
-    reply: oneshot::Sender<Result<Reply, ProposeError>>,
+/// The queue that callers share with the [`Writer`].
+#[derive(Default)]
+pub struct Proposals {
+    queue: Mutex<Queue>,
+    arrived: Notify,
 }
-
-/// Maximum number of commands in a log entry. Further ones wait for the next entry.
-const BATCH_MAX: usize = 512;
-/// A log entry of this size accepts no more commands, because entries are always sent to other servers as a
-/// whole.
-const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// Pause after a failed attempt to make a server with more disk space the leader.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(2);
@@ -40,7 +39,19 @@ impl Raft {
     /// # Errors
     /// If the command was not confirmed; see [`ProposeError`].
     pub async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
-        self.enqueue(command, None).await
+        self.enqueue(command, None, None).await
+    }
+
+    /// Works like [`Raft::propose`]. The command of a client counts towards the limits of its host.
+    #[doc(hidden)]
+    pub async fn propose_by(&self, actor: Option<&Actor>, command: Command) -> Result<Reply, ProposeError> {
+        self.enqueue(command, None, actor).await
+    }
+
+    /// Returns when this server has last had more writes than it could commit.
+    #[doc(hidden)]
+    pub fn last_backlog(&self) -> Option<Backlog> {
+        lock(&self.proposals.queue).last_backlog()
     }
 
     /// Replicates a command only if this server still leads in this term.
@@ -48,12 +59,17 @@ impl Raft {
     /// # Errors
     /// If the command was not confirmed; see [`ProposeError`].
     pub async fn propose_in(&self, term: u64, command: Command) -> Result<Reply, ProposeError> {
-        self.enqueue(command, Some(term)).await
+        self.enqueue(command, Some(term), None).await
     }
 
     /// Adds a command to the next batch, waits for its result, and counts a failure.
-    async fn enqueue(&self, command: Command, term: Option<u64>) -> Result<Reply, ProposeError> {
-        let result = send(&self.proposals, command, term).await;
+    async fn enqueue(
+        &self,
+        command: Command,
+        term: Option<u64>,
+        actor: Option<&Actor>,
+    ) -> Result<Reply, ProposeError> {
+        let result = self.proposals.send(command, term, actor).await;
         if let Err(error) = result {
             self.counters.refused(error).add(1);
         }
@@ -69,20 +85,38 @@ impl Raft {
     }
 }
 
-async fn send(
-    proposals: &mpsc::Sender<Proposal>,
-    command: Command,
-    term: Option<u64>,
-) -> Result<Reply, ProposeError> {
-    let (reply, result) = oneshot::channel();
-    let bytes = command_bytes(&command);
-    proposals.try_send(Proposal { command, term, bytes, reply }).map_err(|error| match error {
-        mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
-        mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
-    })?;
-    match timeout(REPLY_TIMEOUT, result).await {
-        Ok(answer) => answer.unwrap_or(Err(ProposeError::Unknown)),
-        Err(_) => Err(ProposeError::Late),
+impl Proposals {
+    async fn send(
+        &self,
+        command: Command,
+        term: Option<u64>,
+        actor: Option<&Actor>,
+    ) -> Result<Reply, ProposeError> {
+        let (reply, result) = oneshot::channel();
+        let now = Instant::now();
+        let proposal = Proposal::new(command, term, actor, reply, now);
+        lock(&self.queue).push(proposal)?;
+        self.arrived.notify_one();
+        match timeout_at(now + REPLY_TIMEOUT, result).await {
+            Ok(answer) => answer.unwrap_or(Err(ProposeError::Unknown)),
+            Err(_) => Err(ProposeError::Late),
+        }
+    }
+
+    /// Waits for the commands of the next entry. If this future is dropped, no command is lost.
+    async fn wait_for_batch(&self) -> Vec<Proposal> {
+        loop {
+            let batch = lock(&self.queue).next_batch(Instant::now());
+            if !batch.is_empty() {
+                return batch;
+            }
+            self.arrived.notified().await;
+        }
+    }
+
+    fn close(&self) {
+        let waiting = lock(&self.queue).close();
+        reject(waiting, ProposeError::Stopped);
     }
 }
 
@@ -105,13 +139,13 @@ impl Writer {
     }
 
     /// Writes batches until `shutdown` is cancelled. Then it rejects all waiting commands, and stops openraft.
-    pub async fn run(mut self, mut proposals: mpsc::Receiver<Proposal>, shutdown: CancellationToken) {
+    pub async fn run(mut self, shutdown: CancellationToken) {
         loop {
-            let next = timeout(SPACE_INTERVAL, next_batch(&mut proposals));
+            let next = timeout(SPACE_INTERVAL, self.raft.proposals.wait_for_batch());
             let batch = match shutdown.run_until_cancelled(next).await {
-                Some(Ok(Some(batch))) => batch,
+                Some(Ok(batch)) => batch,
                 Some(Err(_idle)) => Vec::new(),
-                Some(Ok(None)) | None => break,
+                None => break,
             };
             let space = shutdown.run_until_cancelled(self.usable_space()).await;
             let Some(space) = space.filter(|_| !shutdown.is_cancelled()) else {
@@ -132,10 +166,7 @@ impl Writer {
                 self.write(batch).await;
             }
         }
-        proposals.close();
-        while let Some(proposal) = proposals.recv().await {
-            send_reply(proposal.reply, Err(ProposeError::Stopped));
-        }
+        self.raft.proposals.close();
         if let Err(error) = self.raft.consensus.shutdown().await {
             tracing::error!(%error, "Raft did not stop cleanly");
         }
@@ -251,24 +282,15 @@ impl Writer {
     }
 }
 
-fn reject(batch: Vec<Proposal>, error: ProposeError) {
-    batch.into_iter().for_each(|proposal| send_reply(proposal.reply, Err(error)));
+impl Drop for Writer {
+    /// Closes the queue even if the task is cancelled.
+    fn drop(&mut self) {
+        self.raft.proposals.close();
+    }
 }
 
-/// Waits for a command, and returns it with all others that fit into one entry. Returns `None` if there are
-/// no callers left. If this future is dropped, no command is lost.
-async fn next_batch(proposals: &mut mpsc::Receiver<Proposal>) -> Option<Vec<Proposal>> {
-    let first = proposals.recv().await?;
-    let mut bytes = first.bytes;
-    let mut batch = vec![first];
-    while batch.len() < BATCH_MAX
-        && bytes < BATCH_BYTES_MAX
-        && let Ok(next) = proposals.try_recv()
-    {
-        bytes += next.bytes;
-        batch.push(next);
-    }
-    Some(batch)
+fn reject(batch: Vec<Proposal>, error: ProposeError) {
+    batch.into_iter().for_each(|proposal| send_reply(proposal.reply, Err(error)));
 }
 
 /// Sends the result to a caller. It is ignored if the caller no longer waits.

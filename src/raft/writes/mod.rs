@@ -6,4 +6,5 @@ pub(crate) mod commit_delay;
 pub(crate) mod entry_cost;
 pub(crate) mod failures;
 pub(crate) mod propose_error;
+pub(crate) mod queue;
 pub(crate) mod reserve;
