@@ -36,7 +36,7 @@ use crate::{
             reply::{header, recycle},
         },
         settings::Settings,
-        transport::{RequestBody, ResponseBody, request_body},
+        transport::{RequestBody, ResponseBody, large_bodies::Room, request_body},
     },
 };
 use lictor_catalog::{Caller, acl::DefaultPolicy, is_printable};
@@ -60,6 +60,10 @@ pub struct Router {
     api: Arc<Api>,
     /// Limits the number of request bodies that are handled at the same time.
     bodies: Semaphore,
+    /// The memory for large bodies of clients: for this datacenter, and for the others, which may be unreachable.
+    client_rooms: [Room; 2],
+    /// The memory for large bodies that other agents forward, divided in the same way.
+    agent_rooms: [Room; 2],
     rate_limiter: Arc<RateLimiter>,
     counters: Arc<Counters>,
 }
@@ -102,7 +106,14 @@ impl Origin {
 impl Router {
     pub fn new(api: Arc<Api>, counters: Arc<Counters>, rate_limiter: Arc<RateLimiter>) -> Router {
         let bodies_max = api.settings.load().limits.bodies_max;
-        Router { bodies: Semaphore::new(bodies_max), rate_limiter, counters, api }
+        Router {
+            bodies: Semaphore::new(bodies_max),
+            client_rooms: [Room::for_clients(), Room::for_clients()],
+            agent_rooms: [Room::for_agents(), Room::for_agents()],
+            rate_limiter,
+            counters,
+            api,
+        }
     }
 
     /// Answers a request. Its head is processed before this returns, so that thousands of waiting requests do not keep
@@ -357,8 +368,11 @@ impl Router {
             let stream = Some(Stream::new(request.into_body()));
             return relay::handle(route, Call { stream, ..call }, sender, || forwardable).await;
         }
-        match timeout_at(deadline, request_body::read(request, bytes_max, route.body.limit_name)).await {
-            Ok(Ok(body)) => {
+        let room = self.room_for(route, &call, sender);
+        match timeout_at(deadline, request_body::read_into(room, request, bytes_max, route.body.limit_name))
+            .await
+        {
+            Ok(Ok((body, _room))) => {
                 if let Some(audit) = audit {
                     audit.body.get_or_init(|| body.clone());
                 }
@@ -367,6 +381,8 @@ impl Router {
             Ok(Err(error)) => {
                 if error.status == StatusCode::PAYLOAD_TOO_LARGE {
                     self.counters.refused(Refused::BodyBytes);
+                } else if error.kind == ErrorKind::RateLimited {
+                    self.counters.refused(Refused::BodiesAtOnce);
                 }
                 Ok(Reply::from(error).last())
             }
@@ -376,6 +392,13 @@ impl Router {
                 Ok(Reply::from(error).last())
             }
         }
+    }
+
+    /// Returns the memory for which a large body waits. Requests to this agent, such as the results of checks, never wait.
+    fn room_for(&self, route: &Route, call: &Call, sender: Sender) -> Option<&Room> {
+        let rooms = if sender == Sender::Client { &self.client_rooms } else { &self.agent_rooms };
+        let is_remote = call.query.get("dc").is_some_and(|name| name != &**self.api.datacenter());
+        (route.answered_by != AnsweredBy::ThisAgent).then(|| &rooms[usize::from(is_remote)])
     }
 
     /// Returns an error if this client may not write, or if a rate limit is exceeded.

@@ -4,6 +4,7 @@ mod capacity;
 pub(crate) mod connection;
 pub(crate) mod gzip;
 pub(crate) mod head_timer;
+pub(crate) mod large_bodies;
 pub(crate) mod request_body;
 pub(crate) mod requests;
 pub(crate) mod response_body;

@@ -5,6 +5,7 @@ use std::{
     error::Error,
     pin::{Pin, pin},
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
@@ -14,8 +15,12 @@ use hyper::{
     body::{Body, Frame, SizeHint},
     header::CONTENT_LENGTH,
 };
+use tokio::{sync::SemaphorePermit, time::timeout};
 
-use super::unread_body::SharedBody;
+use super::{
+    large_bodies::{Room, SMALL_BYTES_MAX},
+    unread_body::SharedBody,
+};
 use crate::http::response::HttpError;
 use lictor_rpc::Pieces;
 
@@ -57,6 +62,9 @@ impl Body for RequestBody {
 /// The page to which the error for a large body refers.
 const LIMITS_URL: &str = "https://www.consul.io/docs/agent/config/config-files";
 
+/// Time in which a large body must grow by [`SMALL_BYTES_MAX`]. A slower client leaves its room to others until it has sent all.
+const STALL_WAIT: Duration = Duration::from_millis(250);
+
 /// Reads a whole body.
 ///
 /// # Errors
@@ -66,30 +74,101 @@ pub async fn read<B>(request: Request<B>, bytes_max: usize, see: &str) -> Result
 where
     B: Body<Data = Bytes, Error: Into<AnyError>>,
 {
+    Ok(read_into(None, request, bytes_max, see).await?.0)
+}
+
+/// Works like [`read`], but a large body waits for `room`. The caller holds the permit until the request is answered.
+pub async fn read_into<'a, B>(
+    room: Option<&'a Room>,
+    request: Request<B>,
+    bytes_max: usize,
+    see: &str,
+) -> Result<(Bytes, Option<SemaphorePermit<'a>>), HttpError>
+where
+    B: Body<Data = Bytes, Error: Into<AnyError>>,
+{
     let declared =
         request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    let too_large = |bytes: String| {
-        let see = if see.is_empty() { String::new() } else { format!(" See {LIMITS_URL}{see}.") };
-        let text = format!("Request body({bytes} bytes) too large, max size: {bytes_max} bytes.{see}");
-        HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
-    };
     if let Some(bytes) = declared.filter(|bytes: &u64| *bytes > bytes_max as u64) {
-        return Err(too_large(bytes.to_string()));
+        return Err(too_large(&bytes.to_string(), bytes_max, see));
     }
-    let mut frames = pin!(Limited::new(request.into_body(), bytes_max));
-    let mut body = BytesMut::new();
-    while let Some(frame) = frames.frame().await {
-        match frame.map(Frame::into_data) {
-            // Copied, because each piece keeps the whole buffer in memory in which it was received.
-            Ok(Ok(piece)) => body.extend_from_slice(&piece),
-            Ok(Err(_trailers)) => {}
-            Err(error) if error.is::<http_body_util::LengthLimitError>() => {
-                return Err(too_large(format!("more than {bytes_max}")));
-            }
-            Err(error) => return Err(HttpError::bad(format!("Request decode failed: {error}"))),
+    let frames = pin!(Limited::new(request.into_body(), bytes_max));
+    let mut reader = Reader { frames, body: BytesMut::new(), has_ended: false, bytes_max, see };
+    reader.read_beyond(if room.is_some() { SMALL_BYTES_MAX } else { usize::MAX }).await?;
+    let permit = match room.filter(|_| !reader.has_ended) {
+        Some(room) => {
+            let expected = declared.map_or(bytes_max, |bytes| bytes as usize);
+            Some(Box::pin(reader.read_large(room, expected)).await?)
         }
+        None => None,
+    };
+    Ok((reader.body.freeze(), permit))
+}
+
+/// A body that is partly read.
+struct Reader<'a, B> {
+    frames: Pin<&'a mut Limited<B>>,
+    body: BytesMut,
+    has_ended: bool,
+    bytes_max: usize,
+    see: &'a str,
+}
+
+impl<B: Body<Data = Bytes, Error: Into<AnyError>>> Reader<'_, B> {
+    /// Reads until the body ends or is longer than `bytes`. If this future is dropped, nothing is lost.
+    async fn read_beyond(&mut self, bytes: usize) -> Result<(), HttpError> {
+        while !self.has_ended && self.body.len() <= bytes {
+            match self.frames.frame().await.map(|frame| frame.map(Frame::into_data)) {
+                None => self.has_ended = true,
+                // Copied, because each piece keeps the whole buffer in memory in which it was received.
+                Some(Ok(Ok(piece))) => self.body.extend_from_slice(&piece),
+                Some(Ok(Err(_trailers))) => {}
+                Some(Err(error)) if error.is::<http_body_util::LengthLimitError>() => {
+                    return Err(too_large(
+                        &format!("more than {}", self.bytes_max),
+                        self.bytes_max,
+                        self.see,
+                    ));
+                }
+                Some(Err(error)) => return Err(HttpError::bad(format!("Request decode failed: {error}"))),
+            }
+        }
+        Ok(())
     }
-    Ok(body.freeze())
+
+    /// Reads the rest once there is room for `expected` bytes.
+    async fn read_large<'a>(
+        &mut self,
+        room: &'a Room,
+        expected: usize,
+    ) -> Result<SemaphorePermit<'a>, HttpError> {
+        let mut permit = match room.reserve(expected).await {
+            Ok(permit) => permit,
+            Err(error) => {
+                // HTTP/2 closes a connection that keeps sending data for streams that were reset.
+                while let Some(Ok(_discarded)) = self.frames.frame().await {}
+                return Err(error);
+            }
+        };
+        while !self.has_ended {
+            let Ok(result) = timeout(STALL_WAIT, self.read_beyond(self.body.len() + SMALL_BYTES_MAX)).await
+            else {
+                drop(permit);
+                self.read_beyond(usize::MAX).await?;
+                return room.reserve(self.body.len()).await;
+            };
+            result?;
+        }
+        let unused = permit.num_permits().saturating_sub(self.body.len());
+        drop(permit.split(unused));
+        Ok(permit)
+    }
+}
+
+fn too_large(bytes: &str, bytes_max: usize, see: &str) -> HttpError {
+    let see = if see.is_empty() { String::new() } else { format!(" See {LIMITS_URL}{see}.") };
+    let text = format!("Request body({bytes} bytes) too large, max size: {bytes_max} bytes.{see}");
+    HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
 }
 
 #[cfg(test)]

@@ -1,0 +1,56 @@
+//! Limits the memory of large request bodies. A request waits for room while most of its body is still unread.
+//!
+//! The backlog of a program therefore stays in that program, and neither fills the servers nor the connection to them.
+
+use std::time::Duration;
+
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::timeout,
+};
+
+use crate::http::response::HttpError;
+use lictor_rpc::ErrorKind;
+
+/// The memory for a group of large bodies.
+pub struct Room {
+    bytes: Semaphore,
+    wait: Duration,
+}
+
+/// Size up to which the body of a write never waits for larger ones.
+pub const SMALL_BYTES_MAX: usize = 16 << 10;
+/// A larger body counts as this size, so that the limits grow with `kv_max_value_size`.
+const COUNTED_BYTES_MAX: usize = 512 << 10;
+
+/// Maximum size of the larger bodies that an agent handles for its clients at once. Each counts as 512 KiB at most.
+const CLIENT_BYTES_MAX: usize = 3 << 20;
+/// Time for which further ones wait. They then get the status 500.
+const CLIENT_WAIT: Duration = Duration::from_secs(20);
+
+/// Maximum size of the larger bodies that a server handles for other agents at once.
+const FORWARDED_BYTES_MAX: usize = 12 << 20;
+/// Time for which further ones wait. It is short, because an agent sends changes of health over the same connection.
+const FORWARDED_WAIT: Duration = Duration::from_secs(2);
+
+impl Room {
+    pub fn for_clients() -> Room {
+        Room { bytes: Semaphore::new(CLIENT_BYTES_MAX), wait: CLIENT_WAIT }
+    }
+
+    pub fn for_agents() -> Room {
+        Room { bytes: Semaphore::new(FORWARDED_BYTES_MAX), wait: FORWARDED_WAIT }
+    }
+
+    /// Waits until a body of this size fits.
+    ///
+    /// # Errors
+    /// If that takes too long.
+    pub async fn reserve(&self, bytes: usize) -> Result<SemaphorePermit<'_>, HttpError> {
+        match timeout(self.wait, self.bytes.acquire_many(bytes.min(COUNTED_BYTES_MAX) as u32)).await {
+            Ok(Ok(permit)) => Ok(permit),
+            _ => Err(HttpError::failed("Too many large writes at once, try again later")
+                .with_kind(ErrorKind::RateLimited)),
+        }
+    }
+}
