@@ -10,7 +10,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Control, Counters, EndReason, JoinOutcome, Members, Operation, Report, StartError, Tags, TooLarge,
+    Control, Counters, EndReason, JoinOutcome, Key, Members, Operation, Report, StartError, Tags, TooLarge,
     Traffic, UnknownMember, UserEvent,
     driver::{
         self,
@@ -202,6 +202,14 @@ impl Pool {
     /// If the pool has ended.
     pub async fn keyring(&self, operation: Operation, local_only: bool) -> Result<Report, PoolEnded> {
         self.request(|reply| Request::Keyring { operation, local_only, reply }).await
+    }
+
+    /// Sends a member a request that is encrypted with a key of the keyring. Returns `false` if the member responds, or if it
+    /// does not run. The caller sets the time limit.
+    #[doc(hidden)]
+    pub async fn may_lack_key(&self, to: SocketAddr, key: Key) -> bool {
+        let Ok(test) = self.request(|reply| Request::TestKey { to, key, reply }).await else { return true };
+        test.await
     }
 
     async fn request<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> Result<T, PoolEnded> {

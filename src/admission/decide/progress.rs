@@ -1,6 +1,6 @@
 //! Says how far the hosts have followed a change of the secrets. Each server announces that in a gossip tag, which it signs.
 //!
-//! A client agent has the tag only during a rotation, if it cannot report to all servers directly. Between datacenters, only a
+//! A client agent has the tag only during a rotation, if it cannot report to the leader directly. Between datacenters, only a
 //! leader announces [`Stage::Complete`], and it does so for all living hosts of its datacenter.
 
 use std::{
@@ -16,6 +16,9 @@ use lictor_gossip::{Member, Members, Status};
 use lictor_rpc::{HostSecrets, KeyStep};
 
 pub(crate) const TAG: &str = "lictor_secrets";
+
+/// The tag of a server that does not lead during a rotation. Client agents send it no reports.
+pub(crate) const FOLLOWER_TAG: &str = "lictor_follows";
 
 /// The value of the tag, such as `17.3`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -14,6 +14,7 @@ mod follow;
 pub mod join;
 mod keeper;
 pub(crate) mod key;
+mod key_wait;
 mod older;
 pub mod rejoin;
 mod sidecar;

@@ -2,10 +2,15 @@
 //!
 //! Only servers go on by the clock. Client agents follow them, so they stay together if all servers are lost halfway.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
 
 use tokio::time::timeout;
 
+use super::key_wait::KeyWait;
 use lictor_catalog::Secret;
 use lictor_cluster::now;
 use lictor_gossip::{Key, Operation, Pool};
@@ -20,18 +25,36 @@ pub(super) struct Steps {
     pub of_servers: KeyStep,
     /// The time at which a server takes the next step.
     due: Instant,
+    wait: KeyWait,
+    /// The time from which this server knows the hosts for which it may have to wait.
+    joined_at: Instant,
 }
 
 /// Time for which a server stays at a step, so that all members can fetch the keys and hear of the step.
 const PAUSE: Duration = Duration::from_secs(4);
 const PAUSE_PER_MEMBER: Duration = Duration::from_millis(4);
 
+/// Time that a restarted server gets to find the members, before it uses a new key on its own.
+const JOIN_TIME: Duration = Duration::from_secs(10);
+
 /// Longest wait for the disk. The pool uses the keys before it has saved them.
 const SAVE_WAIT: Duration = Duration::from_secs(1);
 
 impl Steps {
     pub fn new(target: Vec<Secret>) -> Steps {
-        Steps { target, step: None, of_servers: KeyStep::Accept, due: now() }
+        Steps {
+            target,
+            step: None,
+            of_servers: KeyStep::Accept,
+            due: now(),
+            wait: KeyWait::new(),
+            joined_at: now(),
+        }
+    }
+
+    /// Continues the change that a restart may have interrupted.
+    pub fn resume(target: Vec<Secret>) -> Steps {
+        Steps { joined_at: now() + JOIN_TIME, ..Steps::new(target) }
     }
 
     /// Returns whether the pool has only the wanted keys, or there are none.
@@ -39,8 +62,18 @@ impl Steps {
         self.target.is_empty() || self.step == Some(KeyStep::Drop)
     }
 
-    /// Takes the steps that are due.
-    pub async fn advance(&mut self, pool: &Pool, is_server: bool) {
+    /// Returns whether this server delays the change, because many hosts lack the new key.
+    pub fn waits_for_hosts(&self) -> bool {
+        self.step == Some(KeyStep::Accept) && self.wait.is_waiting
+    }
+
+    /// Takes the steps that are due. `hosts` returns the members for which a server may wait.
+    pub async fn advance(
+        &mut self,
+        pool: &Pool,
+        is_server: bool,
+        hosts: &(dyn Fn() -> BTreeSet<SocketAddr> + Sync),
+    ) {
         while !self.is_done() {
             let members = pool.members().borrow().len();
             let next = match self.step {
@@ -51,12 +84,24 @@ impl Steps {
             };
             let Some(current) = current_keys(pool).await else { return };
             let keys = keys_at(next, &current, &self.target);
+            let pause = PAUSE + PAUSE_PER_MEMBER * members as u32;
+            // A new primary key cuts off the hosts that lack it, so the first server that would use it waits for them.
+            let new_primary =
+                keys.first().filter(|key| next > self.of_servers && current.first() != Some(*key));
+            if new_primary.is_some() && now() < self.joined_at {
+                return;
+            }
+            if let Some(key) = new_primary.and_then(|key| Key::parse(&key.0).ok())
+                && let Some(due) = self.wait.test(pool, key, hosts(), pause).await
+            {
+                self.due = due;
+                return;
+            }
             if !is_same(&keys, &current) {
                 let keys = keys.iter().filter_map(|key| Key::parse(&key.0).ok()).collect();
                 let _logs_its_failure =
                     timeout(SAVE_WAIT, pool.keyring(Operation::Replace(keys), true)).await;
             }
-            let pause = PAUSE + PAUSE_PER_MEMBER * members as u32;
             self.due = now() + if needs_pause(next, &current, &self.target) { pause } else { Duration::ZERO };
             self.step = Some(if is_same(&keys, &self.target) { KeyStep::Drop } else { next });
         }

@@ -3,6 +3,7 @@
 use std::{
     net::SocketAddr,
     path::PathBuf,
+    pin::Pin,
     sync::{Arc, Mutex, OnceLock},
 };
 
@@ -87,8 +88,12 @@ pub(crate) enum Request {
     SetTag { name: Text, value: Option<Text>, reply: oneshot::Sender<Result<(), TooLarge>> },
     SetDatacenterId { id: Option<uuid::Uuid>, reply: oneshot::Sender<Result<(), TooLarge>> },
     Coordinates { reply: oneshot::Sender<Vec<(Text, Coordinate)>> },
+    TestKey { to: SocketAddr, key: Key, reply: oneshot::Sender<KeyTest> },
     Keyring { operation: Operation, local_only: bool, reply: oneshot::Sender<Report> },
 }
+
+/// Work that returns whether a member may lack a key.
+pub(crate) type KeyTest = Pin<Box<dyn Future<Output = bool> + Send>>;
 
 /// Outcome of a join request to one address: the number of members, or the error.
 pub type JoinOutcome = (SocketAddr, Result<usize, String>);

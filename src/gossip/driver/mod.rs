@@ -12,7 +12,10 @@ mod exchange;
 mod host_load;
 pub(crate) mod interface;
 mod joining;
+mod key_test;
 mod keys;
+#[cfg(feature = "sim")]
+pub(crate) mod light;
 mod persist;
 mod rejection_log;
 mod requests;

@@ -47,6 +47,7 @@ impl Driver {
             Request::Coordinates { reply } => {
                 let _caller_gone = reply.send(self.machine.all_coordinates());
             }
+            Request::TestKey { to, key, reply } => drop(reply.send(self.key_test(to, key))),
             Request::Keyring { operation, local_only, reply } => {
                 self.change_keyring(operation, local_only, reply);
             }

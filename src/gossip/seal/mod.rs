@@ -149,6 +149,20 @@ impl Seal {
         seal
     }
 
+    /// Returns a separate state that encrypts with another key of the keyring. `start` must be a new random number.
+    pub(crate) fn with_primary(&self, key: Key, start: u64) -> Option<Seal> {
+        let keyring = self.keyring.after(&crate::Operation::Use(key)).ok()?;
+        let keys = keyring.keys().iter().map(|key| PreparedKey::new(key, start)).collect();
+        Some(Seal {
+            keyring,
+            keys,
+            start,
+            subkeys: HashMap::default(),
+            replay_filter: ReplayFilter::default(),
+            ..*self
+        })
+    }
+
     pub fn keyring(&self) -> &Keyring {
         &self.keyring
     }

@@ -14,6 +14,10 @@ scenarios![
     host_without_descriptors_fails_during_a_change_and_returns,
     secondary_datacenter_that_was_cut_off_catches_up_without_a_gap,
     client_agents_stay_together_if_the_servers_are_lost_during_a_change,
+    change_waits_for_three_late_hosts_of_a_secondary_datacenter,
+    change_waits_for_two_minutes_at_most,
+    restarted_server_keeps_waiting_for_late_hosts,
+    two_late_hosts_and_a_removed_one_do_not_delay_a_change,
     keyring_changes_the_stored_keys,
     hosts_follow_the_restore_of_an_older_backup,
     ephemeral_hosts_change_the_key_once_a_day,
@@ -159,6 +163,62 @@ fn client_agents_stay_together_if_the_servers_are_lost_during_a_change() {
     sleep(30);
     wait_for_same_keys(&oak, &[&ash, &elm]);
     elm.wait_for_name(WEB, &[&oak, &ash, &elm]);
+}
+
+/// Returns three hosts that take part in gossip, but cannot fetch a key.
+fn late_hosts(invitation: &str) -> [Site; 3] {
+    let hosts = ["ash", "fir", "ivy"].map(|name| Site::joined(name, &[invitation]));
+    sleep(15);
+    for host in &hosts {
+        links().without_new_connections.extend([8300, 8301].map(|port| (host.address.into(), port)));
+    }
+    hosts
+}
+
+fn change_waits_for_three_late_hosts_of_a_secondary_datacenter() {
+    let oak = Site::joined("oak", &[]);
+    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    let [ash, fir, ivy] = late_hosts(&oak.invite(&["-datacenter=dc2", "-uses=3"]));
+    let all = [&far, &ash, &fir, &ivy];
+    let former = far.keys("local").remove(0);
+    assert!(remove_any(&oak).contains("The gossip key has not changed yet"));
+    watch_name(&all, WEB, &all, 20);
+    assert_eq!(far.keys("local")[0], former);
+
+    links().without_new_connections.clear();
+    watch_name(&all, WEB, &all, 35);
+    assert!(all.iter().all(|site| !site.keys("local").contains(&former)));
+}
+
+fn change_waits_for_two_minutes_at_most() {
+    let oak = Site::joined("oak", &[]);
+    let _late = late_hosts(&oak.invite(&["-uses=3"]));
+    let former = oak.keys("local").remove(0);
+    // The command waits for 25 s.
+    remove_any(&oak);
+    sleep(85);
+    assert_eq!(oak.keys("local")[0], former);
+    sleep(20);
+    assert!(!oak.keys("local").contains(&former));
+}
+
+fn restarted_server_keeps_waiting_for_late_hosts() {
+    let mut oak = Site::joined("oak", &[]);
+    let _late = late_hosts(&oak.invite(&["-uses=3"]));
+    let former = oak.keys("local").remove(0);
+    remove_any(&oak);
+    oak.restart();
+    sleep(20);
+    assert_eq!(oak.keys("local")[0], former);
+}
+
+fn two_late_hosts_and_a_removed_one_do_not_delay_a_change() {
+    let oak = Site::joined("oak", &[]);
+    let _late = late_hosts(&oak.invite(&["-uses=3"]));
+    let former = oak.keys("local").remove(0);
+    oak.request(&oak.token("admin"), "DELETE", "/v1/acl/host/dc1/ivy", "");
+    sleep(12);
+    assert!(!oak.keys("local").contains(&former));
 }
 
 fn keyring_changes_the_stored_keys() {

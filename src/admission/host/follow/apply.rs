@@ -12,14 +12,15 @@ use tokio::time::timeout;
 use super::{FollowedPool, Follower, SPREAD_PER_MEMBER};
 use crate::{
     context::Context,
-    decide::progress::{self, Progress, Stage, TAG},
+    decide::progress::{self, FOLLOWER_TAG, Patience, Progress, Stage, TAG},
     host::{
         fetch::Fetcher,
+        key_wait::entitled_hosts,
         stored::{Stored, authorities},
     },
     server::{accepted::key_of, overview::awaited},
 };
-use lictor_catalog::{RotationStep, Secret, Subscribe, Text};
+use lictor_catalog::{RotationStep, Secret, Subscribe, Text, fold_key};
 use lictor_cluster::now;
 use lictor_gossip::{Control, Kind, Member, Status};
 use lictor_io::{
@@ -77,7 +78,12 @@ impl Follower {
             let announced =
                 pool.announced().into_iter().filter(|it| it.number == secrets.number).map(Progress::key_step);
             pool.steps.of_servers = announced.fold(pool.steps.of_servers, KeyStep::max);
-            pool.steps.advance(&pool.pool, is_server).await;
+            let kind = pool.kind;
+            pool.steps.advance(&pool.pool, is_server, &|| entitled_hosts(&context, kind, secrets)).await;
+            if pool.steps.waits_for_hosts() {
+                // No client agent can complete its step meanwhile.
+                *lock(&keeper.patience) = Patience::default();
+            }
             lock(&keeper.pools)[pool.kind as usize] =
                 (pool.steps.target.clone(), pool.steps.step.unwrap_or_default());
         }
@@ -103,6 +109,7 @@ impl Follower {
             }
             return;
         }
+        announce_role(&context, secrets).await;
         for pool in &mut self.pools {
             let stage = match pool.steps.step {
                 _ if is_complete && (pool.kind == Kind::Lan || speaks_for_datacenter(&context, secrets)) => {
@@ -246,6 +253,18 @@ impl FollowedPool {
         if Some(progress) != self.tag && self.pool.set_tag(TAG.into(), text()).await == Ok(Ok(())) {
             self.tag = Some(progress);
         }
+    }
+}
+
+/// Sets [`FOLLOWER_TAG`] while this server needs no reports about a running rotation.
+async fn announce_role(context: &Context, secrets: &HostSecrets) {
+    let follows =
+        secrets.rotation.is_running() && context.cluster.raft().is_some_and(|raft| !raft.is_leader());
+    let name = fold_key(&context.cluster.identity().node_name);
+    let has_tag =
+        context.pool.members().borrow().get(&name).is_some_and(|own| own.tag(FOLLOWER_TAG).is_some());
+    if follows != has_tag {
+        let _is_repeated_later = context.pool.set_tag(FOLLOWER_TAG.into(), follows.then(|| "1".into())).await;
     }
 }
 

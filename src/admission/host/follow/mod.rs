@@ -142,7 +142,7 @@ impl Follower {
         let pools = [(Kind::Lan, Some(&context.pool)), (Kind::Wan, context.wan_pool.as_ref())];
         let pools = pools.into_iter().filter_map(|(kind, pool)| {
             let steps =
-                Steps::new(managed.map(|secrets| keys_of(secrets, kind).to_vec()).unwrap_or_default());
+                Steps::resume(managed.map(|secrets| keys_of(secrets, kind).to_vec()).unwrap_or_default());
             Some(FollowedPool {
                 kind,
                 pool: pool?.clone(),
