@@ -8,6 +8,7 @@
 //!     join_leave   join, leave, force-leave        broadcast_queue   information sent along with packets
 //!     admission    which agents may be members     rejoin            members of the previous run
 //!     proofs       members that have not signed their record
+//!     catch_up     large tables, in slices         tombstones        removed members
 //!     datacenter_id   keeps datacenters with the same name apart
 //!     known_datacenters  prefers the servers that were known before a restart
 //!     sweep        further pings while many members are suspected

@@ -13,7 +13,7 @@ use super::{
     member::{Member, Members, Status, Tags, is_server},
     settings::DATACENTER_ID,
     wire::{
-        item::{PROOF_TAG, Record},
+        item::{PROOF_TAG, Record, are_of_tombstone},
         stream::{Row, State},
     },
 };
@@ -59,12 +59,15 @@ pub(crate) struct MemberTable {
     bucket_digests: [u64; BUCKETS],
     present: usize,
     failed: usize,
+    pruned: usize,
     members: Members,
     /// Node IDs and keys of the members that are present. Two of them have the same node ID only until one fails or
     /// stops.
     owners: BTreeSet<(Text, u64)>,
     /// The datacenter IDs of the servers that are alive and have one, by key.
     servers: BTreeMap<u64, Text>,
+    /// The keys of all servers that were not removed.
+    listed_servers: BTreeSet<u64>,
     changed: bool,
     /// Whether a member counts as present only with the identity that it has signed. Entries must be inserted again after a change.
     pub requires_proof: bool,
@@ -79,9 +82,11 @@ impl Default for MemberTable {
             bucket_digests: [0; BUCKETS],
             present: 0,
             failed: 0,
+            pruned: 0,
             members: Members::new(),
             owners: BTreeSet::new(),
             servers: BTreeMap::new(),
+            listed_servers: BTreeSet::new(),
             changed: false,
             requires_proof: false,
             unproved: BTreeMap::new(),
@@ -120,9 +125,28 @@ impl MemberTable {
         self.failed
     }
 
+    pub fn pruned(&self) -> usize {
+        self.pruned
+    }
+
+    /// Returns the number of members that count towards the limit, which are all but the removed ones.
+    pub fn listed(&self) -> usize {
+        self.entries.len() - self.pruned
+    }
+
     /// Returns the servers that are alive and have a datacenter ID, each with this ID.
     pub fn living_servers(&self) -> impl Iterator<Item = (&Entry, &Text)> {
         self.servers.iter().filter_map(|(key, id)| Some((self.get(*key)?, id)))
+    }
+
+    pub fn listed_servers(&self) -> impl Iterator<Item = &Entry> {
+        self.listed_servers.iter().filter_map(|key| self.get(*key))
+    }
+
+    /// Returns the client agents that are present, beginning at a key.
+    pub fn clients_from(&self, key: u64) -> impl Iterator<Item = &Entry> {
+        let all = self.entries.range(key..).chain(self.entries.range(..key)).map(|(_, entry)| entry);
+        all.filter(|entry| entry.state.is_present() && !self.listed_servers.contains(&entry.id.key))
     }
 
     /// Returns whether [`MemberTable::members`] has changed since the last call.
@@ -136,10 +160,15 @@ impl MemberTable {
             self.subtract(old);
         }
         self.present += usize::from(entry.state.is_present());
+        self.pruned += usize::from(entry.state == State::Pruned);
         self.failed += usize::from(entry.state == State::Failed);
         self.bucket_digests[bucket(entry.id.key)] ^= entry.digest();
         if let Some(id) = entry.node_id().filter(|_| entry.state.is_present()) {
             self.owners.insert((id, entry.id.key));
+        }
+        if entry.state != State::Pruned && entry.record.as_ref().is_some_and(|record| is_server(&record.tags))
+        {
+            self.listed_servers.insert(entry.id.key);
         }
         let server = entry.record.as_ref().filter(|it| entry.state == State::Alive && is_server(&it.tags));
         if let Some(id) = server.and_then(|it| it.tags.get(DATACENTER_ID)).filter(|id| !id.is_empty()) {
@@ -163,9 +192,11 @@ impl MemberTable {
 
     fn subtract(&mut self, old: &Entry) {
         self.present -= usize::from(old.state.is_present());
+        self.pruned -= usize::from(old.state == State::Pruned);
         self.failed -= usize::from(old.state == State::Failed);
         self.bucket_digests[bucket(old.id.key)] ^= old.digest();
         self.servers.remove(&old.id.key);
+        self.listed_servers.remove(&old.id.key);
         if let Some(id) = old.node_id() {
             self.owners.remove(&(id, old.id.key));
         }
@@ -378,8 +409,17 @@ impl Entry {
         Some((record.key.clone(), Member { name, address, status, tags, generation }))
     }
 
+    /// Returns the record, unless it is a tombstone.
+    pub fn whole_record(&self) -> Option<&Arc<StoredRecord>> {
+        self.record.as_ref().filter(|record| self.state != State::Pruned || !are_of_tombstone(&record.tags))
+    }
+
+    pub fn age_secs(&self, now: i64) -> u32 {
+        u32::try_from((now - self.since) / 1000).unwrap_or(u32::MAX)
+    }
+
     pub fn row(&self, now: i64) -> Row {
-        let age_secs = u32::try_from((now - self.since) / 1000).unwrap_or(u32::MAX);
+        let age_secs = self.age_secs(now);
         let record = self.record.as_deref().map(StoredRecord::record);
         Row { id: self.id, state: self.state, age_secs, record }
     }

@@ -116,7 +116,7 @@ impl Machine {
             return Some(text);
         }
         let known = self.table.get(row.id.key);
-        if known.is_none() && self.is_full() {
+        if known.is_none_or(|entry| entry.state == State::Pruned) && self.is_full() {
             return Some(format!("the pool has reached its limit of {} members", self.settings.members_max));
         }
         let known = known.filter(|it| self.table.is_proved(it));

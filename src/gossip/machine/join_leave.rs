@@ -352,7 +352,7 @@ impl Machine {
         if known.is_some_and(|it| it.id == id && it.state.is_present()) {
             return;
         }
-        let record = known.and_then(|it| it.record.clone());
+        let record = known.and_then(Entry::whole_record).cloned();
         if record.is_none() {
             self.timers
                 .schedule(now + self.settings.timing.gossip_interval * 3, TimerEvent::RequestRecord(id.key));
@@ -402,6 +402,11 @@ impl Machine {
         let before =
             self.table.get(id.key).map(|it| (it.state < State::Left, it.record.is_some(), it.id.address));
         let name = entry.record.as_ref().map(|record| record.name.clone());
+        if entry.state == State::Pruned && before.is_none() {
+            // A table can have thousands of removed members that neither foca nor the journal has known.
+            self.forget_missing(id.key);
+            return self.table.insert(entry);
+        }
         if entry.state == State::Pruned {
             self.run_foca(now, |foca, out| foca.handle_timer(Timer::RemoveDown(id), out));
         }

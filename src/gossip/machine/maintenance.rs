@@ -7,10 +7,14 @@ use rand::{RngExt, seq::IteratorRandom};
 
 use super::{Machine, PoolEvent, TimerEvent, join_leave::Stage, stream_requests::Purpose};
 use crate::{
+    identity::Id,
     member_table::{Entry, StoredRecord},
     presence::Presence,
     settings::JournalEntry,
-    wire::stream::{Row, State},
+    wire::{
+        item::RETENTION_TAG,
+        stream::{Row, State},
+    },
 };
 use lictor_catalog::syntax::parse_duration;
 
@@ -42,6 +46,7 @@ impl Machine {
     pub(super) fn run_maintenance(&mut self, now: Instant) {
         self.timers.schedule(now + MAINTENANCE_INTERVAL, TimerEvent::Maintenance);
         self.expire_requests(now);
+        self.request_remaining_rows(now);
         self.verify_members(now);
         self.check_own_id(now);
         self.maintain_proofs(now);
@@ -77,11 +82,16 @@ impl Machine {
             if let Some(record) = entry.record.filter(|_| entry.state == State::Failed) {
                 self.emit(PoolEvent::Save(JournalEntry::Gone { name: record.name.clone() }));
             }
-            self.table.remove(id.key);
-            self.coordinates.forget(id.key);
-            self.other_coordinates.remove(&id.key);
-            self.run_foca(now, |foca, out| foca.handle_timer(Timer::RemoveDown(id), out));
+            self.forget_member(id, now);
         }
+        self.shrink_table(now);
+    }
+
+    pub(super) fn forget_member(&mut self, id: Id, now: Instant) {
+        self.table.remove(id.key);
+        self.coordinates.forget(id.key);
+        self.other_coordinates.remove(&id.key);
+        self.run_foca(now, |foca, out| foca.handle_timer(Timer::RemoveDown(id), out));
     }
 
     /// Returns how long a departed member is remembered, in milliseconds.
@@ -89,7 +99,7 @@ impl Machine {
         let own = entry
             .record
             .as_ref()
-            .and_then(|record| record.tags.get("rc_tm"))
+            .and_then(|record| record.tags.get(RETENTION_TAG))
             .and_then(|text| parse_duration(text).ok());
         let timing = &self.settings.timing;
         let is_permanent = entry.record.as_ref().is_some_and(|record| Presence::of(&record.tags).is_some());

@@ -2,6 +2,7 @@
 //! what to send and what happened. It does no I/O, reads no clock, and takes all randomness from one seed.
 
 mod admission;
+mod catch_up;
 mod congestion;
 mod datacenter_id;
 mod events;
@@ -22,6 +23,7 @@ mod stream_requests;
 mod sweep;
 mod sync;
 mod timers;
+mod tombstones;
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -36,6 +38,7 @@ use foca::{Foca, NoCustomBroadcast, OwnedNotification, Timer};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use self::{
+    catch_up::CatchUp,
     congestion::Congestion,
     health::{IndirectProbe, Probe},
     join_leave::{LocalState, Stage},
@@ -103,6 +106,7 @@ pub struct Machine {
     comparison_interval: Duration,
     /// The current second, and the number of joins accepted in it.
     joins_this_second: (i64, u32),
+    catch_up: CatchUp,
     congestion: Congestion,
     /// Members that another member reports as failed, and when to probe them.
     to_verify: VecDeque<(Id, Instant)>,
@@ -273,6 +277,7 @@ impl Machine {
             last_request: 0,
             comparison_interval: settings.timing.sync_interval,
             joins_this_second: (0, 0),
+            catch_up: CatchUp::default(),
             congestion: Congestion::default(),
             to_verify: VecDeque::new(),
             down_notices: BTreeMap::new(),
@@ -319,6 +324,7 @@ impl Machine {
                 TimerEvent::SuspicionTimeout(key) => self.on_suspicion_timeout(key, now),
                 TimerEvent::PushBroadcasts => self.push_broadcasts(now),
                 TimerEvent::SendDigest => self.send_digest(now),
+                TimerEvent::VerifyRows => self.verify_rows(now),
                 TimerEvent::Reconnect => self.reconnect(now),
                 TimerEvent::Rejoin => self.rejoin(now),
                 TimerEvent::SpreadIdentity => self.spread_identity(now),

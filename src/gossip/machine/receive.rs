@@ -113,7 +113,7 @@ impl Machine {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.table.len() >= self.settings.members_max
+        self.table.listed() >= self.settings.members_max
     }
 
     /// Handles a packet for another identity. It may be for this node before its restart; the sender is then
@@ -133,7 +133,7 @@ impl Machine {
     /// unknown dead members, and those beyond the limit of members. Also removes repeated reports of a join.
     fn filter_updates(&mut self, updates: Vec<Member<Id>>, now: Instant) -> Vec<Member<Id>> {
         let me = self.me();
-        let mut remaining = self.settings.members_max.saturating_sub(self.table.len());
+        let mut remaining = self.settings.members_max.saturating_sub(self.table.listed());
         let mut accepted = Vec::with_capacity(updates.len());
         for update in updates {
             let id = *update.id();
@@ -169,7 +169,7 @@ impl Machine {
 
     /// Returns whether the table has this or a later version of another member's record. Each record arrives many
     /// times, and only the first copy is decoded.
-    fn has_record(&self, id: &Id, version: u64) -> bool {
+    pub(super) fn has_record(&self, id: &Id, version: u64) -> bool {
         let known = self.table.get(id.key).and_then(|entry| entry.record.as_ref());
         id.key != self.me().key && known.is_some_and(|record| record.version >= version)
     }

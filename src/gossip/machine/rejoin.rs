@@ -39,6 +39,10 @@ impl Contacts {
         Contacts { missing, seeds: BTreeSet::new() }
     }
 
+    pub fn missing_count(&self) -> usize {
+        self.missing.len()
+    }
+
     pub fn add_seed(&mut self, address: SocketAddr) {
         if self.seeds.len() < SEEDS_MAX {
             self.seeds.insert(address);
@@ -57,6 +61,14 @@ impl Machine {
             return;
         }
         self.ask_for_admission(now);
+        if self.has_unverified_rows() {
+            // The missing members are probably among these rows.
+            return;
+        }
+        // A member that is known to be alive gets the request for the table, if there is one.
+        self.request_remaining_rows(now);
+        // Each agent of 0.3.0 replies with its whole table.
+        let requests_max = if uptime < interval && self.misses_large_pool() { 1 } else { requests_max };
         let is_alone = self.foca.num_members() == 0;
         self.update_missing(is_alone, now);
         let Contacts { missing, seeds } = &self.local.contacts;

@@ -17,13 +17,14 @@ impl Machine {
     }
 
     /// Replaces the table, as if this node had known all these members before.
-    pub(crate) fn set_members(&mut self, everyone: MemberTable, now: Instant) {
+    pub(crate) fn set_members(&mut self, mut everyone: MemberTable, now: Instant) {
         let me = self.me();
         let others: Vec<_> = everyone.entries().map(|it| it.id).filter(|id| *id != me).collect();
         for entry in everyone.entries().filter(|it| it.id != me) {
             let name = entry.record.as_ref().expect("every entry has a record").name.clone();
             self.emit(PoolEvent::Save(JournalEntry::Here { name, address: entry.id.address }));
         }
+        everyone.requires_proof = self.table.requires_proof;
         self.table = everyone;
         self.set_admitted(true);
         self.run_foca(now, |foca, out| foca.apply_many(others.into_iter().map(Member::alive), false, out));

@@ -125,10 +125,17 @@ impl Machine {
         };
         self.add_datacenter_id(&mut me);
         // A node that is alone has nothing to compare.
-        let sums = if self.table.len() > 1 { self.table.bucket_digests() } else { Vec::new() };
+        let mut sums = if self.table.len() > 1 { self.table.bucket_digests() } else { Vec::new() };
+        let is_short = self.awaits_rows(now);
+        sums.extend(is_short.then_some(0));
         let request = Request::Sync { me, join, clock: self.recent_events.clock(), sums };
         let deadline = self.settings.timing.stream_timeout;
-        self.send_request(to, purpose, stream::encode(&request), deadline, now)
+        let is_sent = self.send_request(to, purpose, stream::encode(&request), deadline, now);
+        if is_sent && !is_short {
+            self.catch_up.added = 0;
+            self.catch_up.request = Some((RequestId(self.last_request), now));
+        }
+        is_sent
     }
 
     /// Processes the outcome of an [`Effect::Request`].
@@ -237,14 +244,14 @@ impl Machine {
                 // A server that joins the pool of all datacenters may still reject its members, and then this member
                 // must not contact it. Otherwise, the server sends its row again.
                 if !join || self.settings.kind == Kind::Lan {
-                    self.apply_rows(vec![row], true, now);
+                    self.apply_rows(vec![row], usize::MAX, now);
                     self.ask_for_admission(now);
                 }
                 Some(reply)
             }
             Request::Push { clock, rows } => {
                 self.witness(clock);
-                self.merge_rows(rows, now);
+                self.merge_rows(rows, true, now);
                 Some(Reply::Done)
             }
             Request::Ping(bytes) => {

@@ -7,14 +7,17 @@ use std::{
 };
 
 use foca::Member;
-use rand::seq::IteratorRandom;
+use rand::{
+    RngExt,
+    seq::{IteratorRandom, SliceRandom},
+};
 
 use super::{Machine, join_leave::Stage, stream_requests::Purpose};
 use crate::{
     identity::Id,
-    member_table::Entry,
+    member_table::{Entry, bucket},
     wire::{
-        item::Item,
+        item::{Item, are_of_tombstone},
         packet::{Body, Packet},
         stream::{self, Reply, Request, Row, State},
     },
@@ -24,14 +27,20 @@ use crate::{
 const SYNCS_MAX: usize = 8;
 /// Maximum number of members per second that get the whole table when they join. Further ones get only some
 /// rows, and the rest when they compare tables.
-const FULL_JOINS_PER_SEC_MAX: u32 = 20;
+const FULL_JOINS_PER_SEC_MAX: usize = 20;
+/// Maximum number of rows per second in these tables, so that a large pool does not keep its servers busy. One table is always sent.
+const JOIN_ROWS_PER_SEC_MAX: usize = 10_000;
 /// Number of member rows that a joining member gets if it does not get the whole table.
-const PARTIAL_ROWS: usize = 256;
+pub(super) const PARTIAL_ROWS: usize = 256;
+/// Number of rows besides the servers in a short reply. The receiver can ask one of these members for the table.
+const SHORT_ROWS: usize = 16;
+/// Size from which a reply gets no further bucket. An agent of 0.3.0 accepts 20 MiB.
+const PAGE_BYTES: usize = 16 << 20;
 /// Rows received in a comparison are forwarded if there are fewer than this. Otherwise, all members are
 /// probably comparing already.
 const FORWARDED_ROWS_MAX: usize = 64;
 /// Maximum number of rows in one request, because the receiver limits its size.
-const PUSH_ROWS_MAX: usize = 4096;
+const PUSH_ROWS_MAX: usize = 3072;
 /// Maximum number of members that get a down notice within a second.
 const DOWN_NOTICES_MAX: usize = 4096;
 /// Maximum number of members that wait to be verified.
@@ -50,18 +59,19 @@ impl Machine {
         if self.joins_this_second.0 != second {
             self.joins_this_second = (second, 0);
         }
-        self.joins_this_second.1 += u32::from(join);
-        if join && self.joins_this_second.1 > FULL_JOINS_PER_SEC_MAX && self.table.len() > PARTIAL_ROWS {
-            let mine = self.me().key;
-            let entries = self.table.entries().filter(|entry| entry.id.key != mine);
-            let some = entries.sample(&mut self.random, PARTIAL_ROWS);
-            let me = self.table.get(mine);
-            let rows = some.into_iter().chain(me).map(|entry| entry.row(at)).collect();
-            return Reply::Rows { clock, whole: false, buckets: Vec::new(), rows };
-        }
-        let buckets = self.table.differing(sums);
-        let rows = buckets.iter().flat_map(|at| self.table.bucket(*at));
-        let mut rows: Vec<Row> = rows.filter(|it| it.id.key != sender.id.key).map(|it| it.row(at)).collect();
+        let is_catching_up = self.is_catching_up(now);
+        let is_short = sums.len() % 4 == 1 || is_catching_up;
+        self.joins_this_second.1 += u32::from(join && !is_short);
+        let joins_max = (JOIN_ROWS_PER_SEC_MAX / self.table.len().max(1)).clamp(1, FULL_JOINS_PER_SEC_MAX);
+        let is_busy = join && self.joins_this_second.1 as usize > joins_max;
+        let is_partial = (is_short || is_busy) && self.table.len() > PARTIAL_ROWS;
+        let (buckets, mut rows) = match is_partial {
+            true => {
+                (Vec::new(), self.servers_and_sample(if is_short { SHORT_ROWS } else { PARTIAL_ROWS }, at))
+            }
+            false => self.differing_rows(sums, at),
+        };
+        rows.retain(|row| row.id.key != sender.id.key);
         let me = self.me().key;
         if !rows.iter().any(|row| row.id.key == me) {
             rows.extend(self.table.get(me).map(|entry| entry.row(at)));
@@ -72,7 +82,41 @@ impl Machine {
             // The sender also gets its own row if this node has a newer one, so that it can correct it.
             rows.push(known.row(at));
         }
-        Reply::Rows { clock, whole: true, buckets, rows }
+        // After a whole reply, the sender pushes all rows that this node lacks.
+        Reply::Rows { clock, whole: !is_partial && !is_catching_up, buckets, rows }
+    }
+
+    /// Returns the rows of the servers, and of `count` other members that are present.
+    fn servers_and_sample(&mut self, count: usize, at: i64) -> Vec<Row> {
+        let servers = self.table.listed_servers().sample(&mut self.random, PARTIAL_ROWS);
+        let others = self.table.clients_from(self.random.random()).take(count);
+        servers.into_iter().chain(others).map(|entry| entry.row(at)).collect()
+    }
+
+    /// Returns as many of the buckets that differ as fit into a reply, and their rows. The servers are never left out.
+    fn differing_rows(&mut self, sums: &[u8], at: i64) -> (Vec<u8>, Vec<Row>) {
+        let mut buckets = self.table.differing(sums);
+        if self.table.len() > PARTIAL_ROWS {
+            // Buckets that keep changing must not displace the same others in each reply.
+            buckets.shuffle(&mut self.random);
+        }
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        let mut left_out = Vec::new();
+        for index in &buckets {
+            if bytes >= PAGE_BYTES {
+                left_out.push(*index);
+                continue;
+            }
+            let bucket_rows = self.table.bucket(*index).map(|entry| entry.row(at));
+            rows.extend(bucket_rows.inspect(|row| bytes += row.bytes_max()));
+        }
+        if !left_out.is_empty() {
+            buckets.truncate(buckets.len() - left_out.len());
+            let servers = self.servers_and_sample(0, at).into_iter();
+            rows.extend(servers.filter(|row| left_out.contains(&(bucket(row.id.key) as u8))));
+        }
+        (buckets, rows)
     }
 
     /// Processes the rows of another member, and sends it those that it does not have.
@@ -93,7 +137,8 @@ impl Machine {
         self.set_admitted(true);
         let at = self.age(now);
         let push = if whole { self.rows_missing_at_peer(buckets, &rows, at) } else { Vec::new() };
-        self.merge_rows(rows, now);
+        self.catch_up.lacks_rows |= !whole;
+        self.merge_rows(rows, whole, now);
         for rows in push.chunks(PUSH_ROWS_MAX) {
             self.push_rows(from, rows.to_vec(), now);
         }
@@ -125,17 +170,32 @@ impl Machine {
             })
         };
         let mine = buckets.iter().flat_map(|bucket| self.table.bucket(*bucket)).map(|entry| entry.row(at));
-        mine.filter(|row| row.id.key != self.me().key && !known(row)).collect()
+        let mut missing = Vec::from_iter(mine.filter(|row| row.id.key != self.me().key && !known(row)));
+        for row in missing.iter_mut().filter(|row| row.is_tombstone()) {
+            // An agent of 0.3.0 with an older record would ignore the removal, because a tombstone has no proof.
+            if theirs.get(&row.id.key).is_some_and(|their_row| their_row.state != State::Pruned) {
+                row.record = None;
+            }
+        }
+        missing
     }
 
     /// Processes rows from a comparison. The more of them are new, the sooner the next comparison follows.
-    pub(super) fn merge_rows(&mut self, rows: Vec<Row>, now: Instant) {
+    pub(super) fn merge_rows(&mut self, mut rows: Vec<Row>, is_whole: bool, now: Instant) {
         self.counters.syncs.add(1);
         let size = self.table.len();
-        let new = self.apply_rows(rows, false, now);
-        self.counters.synced_rows.add(new as u64);
+        self.shrink_rows(&mut rows);
+        let deferred = self.defer_rows(&mut rows, now);
+        // A part of a large table is no news for other members.
+        let forwarded_max = if is_whole && deferred == 0 { FORWARDED_ROWS_MAX } else { 0 };
+        let applied = self.apply_rows(rows, forwarded_max, now);
+        self.counters.synced_rows.add(applied as u64);
+        self.catch_up.added += self.table.len().saturating_sub(size);
+        // If the first slice had no valid row, the others probably have none either.
+        let new = if applied > 0 { applied + deferred } else { 0 };
         let longest = self.settings.timing.sync_interval;
         self.comparison_interval = match new {
+            0 if !is_whole => self.comparison_interval,
             0 => self.comparison_interval * 2,
             _ if new * 50 > size => COMPARISON_INTERVAL_MIN,
             _ => self.comparison_interval / 2,
@@ -146,9 +206,8 @@ impl Machine {
         }
     }
 
-    /// Stores the rows that are new, and returns their number. `from_member`: a member sent its own row,
-    /// which is always forwarded.
-    pub(super) fn apply_rows(&mut self, rows: Vec<Row>, from_member: bool, now: Instant) -> usize {
+    /// Stores the rows that are new, and returns their number. They are forwarded if that is below `forwarded_max`.
+    pub(super) fn apply_rows(&mut self, rows: Vec<Row>, forwarded_max: usize, now: Instant) -> usize {
         let at = self.age(now);
         let mut updates = Vec::new();
         let mut new_rows = Vec::new();
@@ -161,7 +220,7 @@ impl Machine {
             }
         }
         let new = new_rows.len();
-        let forward = from_member || new < FORWARDED_ROWS_MAX;
+        let forward = new < forwarded_max;
         if !updates.is_empty() {
             self.run_foca(now, |foca, out| foca.apply_many(updates.into_iter(), forward, out));
         }
@@ -190,7 +249,7 @@ impl Machine {
         let Some(known) = self.table.get(row.id.key) else {
             // This node has already forgotten the member, and the sender soon will.
             let forgotten = !row.state.is_present() && self.is_nearly_expired(row);
-            if forgotten || self.is_full() {
+            if forgotten || !self.has_space_for(row) {
                 return None;
             }
             return Some((row.state != State::Pruned).then_some(foca));
@@ -236,10 +295,12 @@ impl Machine {
                 Entry { id, state, since, record: known.as_ref().and_then(|known| known.record.clone()) }
             }
         };
+        // A member that returns needs a whole record.
+        entry.record.take_if(|stored| entry.state != State::Pruned && are_of_tombstone(&stored.tags));
         let version = entry.record.as_ref().map_or(0, |record| record.version);
         let record = record.filter(|record| record.version > version);
         if let Some(record) = record {
-            if forward {
+            if forward && !are_of_tombstone(&record.tags) {
                 self.broadcast(&Item::Record { id, record: record.clone() });
                 self.schedule_push(now);
             }
@@ -265,7 +326,8 @@ impl Machine {
         let me = self.me();
         let peer =
             self.table.random_entry(&mut self.random, |it| it.state == State::Alive && it.id.key != me.key);
-        if let Some(peer) = peer.map(|entry| entry.id).filter(|_| self.local.stage == Stage::Running) {
+        let may_compare = self.local.stage == Stage::Running && !self.is_catching_up(now);
+        if let Some(peer) = peer.map(|entry| entry.id).filter(|_| may_compare) {
             let packet = Packet::new(&peer, Body::Digest { from: me, digest: self.table.digest() });
             self.send(&peer, &packet);
         }

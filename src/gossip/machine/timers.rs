@@ -21,6 +21,7 @@ pub(super) enum TimerEvent {
     SuspicionTimeout(u64),
     PushBroadcasts,
     SendDigest,
+    VerifyRows,
     Reconnect,
     Rejoin,
     SpreadIdentity,

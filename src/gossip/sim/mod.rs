@@ -12,6 +12,8 @@ mod fuzz;
 #[cfg(test)]
 mod idle;
 #[cfg(test)]
+mod large_tables;
+#[cfg(test)]
 mod leave;
 #[cfg(test)]
 mod loss;
@@ -26,6 +28,7 @@ mod reconnect;
 mod rename;
 #[cfg(test)]
 mod restart;
+mod signed;
 #[cfg(test)]
 mod silence;
 #[cfg(test)]
@@ -36,12 +39,14 @@ mod work;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use uuid::Uuid;
 
+pub use self::signed::CountingProver;
 use super::{
     Effect, Kind, Machine, Members, PoolEvent, RequestError, RequestId, SavedState, Settings, Status, Timing,
     UserEvent, member_table::MemberTable,
@@ -65,6 +70,8 @@ pub struct Sim {
     /// The condition that [`Sim::watch`] waits for.
     watched: Option<Condition>,
     pub met_at: Vec<Option<Instant>>,
+    /// Whether the processes that start from now on have the tags of invited hosts, sign them, and require proofs.
+    pub is_signed: bool,
     timing: Timing,
 }
 
@@ -104,6 +111,9 @@ pub struct Node {
     pub stream_bytes: u64,
     /// Number of times that a timer woke the process.
     pub wakeups: u64,
+    /// Bytes of the requests and replies that this node has received over streams.
+    pub received_stream_bytes: u64,
+    pub prover: Arc<CountingProver>,
     starts: u64,
 }
 
@@ -143,6 +153,7 @@ impl Sim {
             false_failures: Vec::new(),
             watched: None,
             met_at: Vec::new(),
+            is_signed: false,
             timing,
         }
     }
@@ -199,6 +210,8 @@ impl Sim {
             packet_bytes: 0,
             stream_bytes: 0,
             wakeups: 0,
+            received_stream_bytes: 0,
+            prover: Arc::default(),
             starts: 0,
         });
         self.met_at.push(None);
@@ -229,10 +242,16 @@ impl Sim {
         self.start_with(at, self.settings(at));
     }
 
-    pub fn start_with(&mut self, at: usize, settings: Settings) {
+    pub fn start_with(&mut self, at: usize, mut settings: Settings) {
+        if self.is_signed {
+            settings.tags.extend(signed::host_tags());
+        }
         let seed = self.random.random();
-        let machine = Machine::new(settings, seed, self.now).expect("the name and tags are small enough");
+        let mut machine = Machine::new(settings, seed, self.now).expect("the name and tags are small enough");
         let node = &mut self.nodes[at];
+        if self.is_signed {
+            machine.set_control(Some(node.prover.control()), self.now);
+        }
         node.starts += 1;
         node.members = Members::new();
         node.machine = Some(machine);

@@ -77,6 +77,7 @@ impl Sim {
                 }
             }
             Event::Request { to, from, id, bytes } => {
+                self.nodes[to].received_stream_bytes += bytes.len() as u64;
                 let address = self.nodes[from].address;
                 let outcome = match &mut self.nodes[to].machine {
                     Some(machine) => {
@@ -91,6 +92,7 @@ impl Sim {
                 self.push(now + takes, Event::Reply { to: from, id, outcome });
             }
             Event::Reply { to, id, outcome } => {
+                self.nodes[to].received_stream_bytes += outcome.as_ref().map_or(0, Vec::len) as u64;
                 if self.nodes[to].requests.remove(&id)
                     && let Some(machine) = &mut self.nodes[to].machine
                 {

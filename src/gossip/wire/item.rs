@@ -14,6 +14,9 @@ use lictor_catalog::Text;
 /// The tag in which the [proof](crate::proof) of a record is sent.
 pub(crate) const PROOF_TAG: &str = "lictor_proof";
 
+/// The tag with which a member sets for how long others remember it after its departure.
+pub(crate) const RETENTION_TAG: &str = "rc_tm";
+
 /// Maximum size of the proof of a member, with the name of its tag. With it, a record still fits into a packet.
 const PROOF_BYTES_MAX: usize = 360;
 
@@ -106,7 +109,18 @@ impl Item {
     }
 }
 
+/// Returns whether these are the tags of a tombstone. Every other record names its datacenter.
+pub(crate) fn are_of_tombstone(tags: &Tags) -> bool {
+    tags.keys().all(|name| **name == *RETENTION_TAG)
+}
+
 impl Record {
+    /// Drops the proof and all tags, except the one that says when the member is forgotten.
+    pub fn into_tombstone(self) -> Record {
+        let kept = self.tags.get_key_value(RETENTION_TAG).map(|(name, value)| (name.clone(), value.clone()));
+        Record { tags: Arc::new(kept.into_iter().collect()), ..self }
+    }
+
     pub fn fits(&self) -> bool {
         let tags: usize = self.tags.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
         let proof = self.tags.get(PROOF_TAG).map_or(0, |value| PROOF_TAG.len() + value.len() + 2);

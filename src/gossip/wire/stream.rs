@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     Malformed, VERSION,
-    item::{Record, byte_string},
+    item::{Record, are_of_tombstone, byte_string},
 };
 use crate::identity::Id;
 use lictor_catalog::Text;
@@ -15,7 +15,8 @@ use lictor_catalog::Text;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Asks for all members that the sender does not know. `me` is the sender itself. `sums`: digests of the
-    /// parts of its member table, four bytes each. Empty if the sender wants all members.
+    /// parts of its member table, four bytes each. Empty if the sender wants all members. With one further byte, which
+    /// 0.3.0 ignores, the sender needs only the servers of a large pool.
     Sync {
         me: Row,
         join: bool,
@@ -73,6 +74,21 @@ pub(crate) enum State {
     Left,
     /// An operator removed the member. It is hidden, and remembered while other members may still know it.
     Pruned,
+}
+
+impl Row {
+    pub fn is_tombstone(&self) -> bool {
+        self.state == State::Pruned
+            && self.record.as_ref().is_some_and(|record| are_of_tombstone(&record.tags))
+    }
+
+    /// Returns an upper bound of the encoded size.
+    pub fn bytes_max(&self) -> usize {
+        const FIXED_BYTES: usize = 64;
+        let Some(record) = &self.record else { return FIXED_BYTES };
+        let tags: usize = record.tags.iter().map(|(name, value)| name.len() + value.len() + 4).sum();
+        FIXED_BYTES + record.name.len() + tags
+    }
 }
 
 impl State {
