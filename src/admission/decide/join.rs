@@ -123,11 +123,8 @@ impl Situation<'_> {
     /// removed host does not count, because gossip needs some seconds to notice its end.
     pub fn has_node(&self, name: &str) -> bool {
         let name = fold(name);
-        let mut removed =
-            self.catalog.removed_hosts().iter().filter_map(|id| self.catalog.token(*id)?.host.as_ref());
         let is_member = self.members.get(&*name).is_some_and(|member| member.status.is_present())
-            && !removed
-                .any(|host| host.datacenter == *self.datacenter && host.node.eq_ignore_ascii_case(&name));
+            && self.catalog.removed_host_tokens(self.datacenter, &name).next().is_none();
         is_member || self.catalog.node(&name).is_some_and(|node| !awaits_agent(node))
     }
 }

@@ -202,16 +202,11 @@ pub fn removed_server_names(catalog: &Catalog) -> BTreeSet<(Text, Text)> {
 
 /// Returns the newest of the removed hosts with this name.
 pub fn last_removed<'a>(catalog: &'a Catalog, datacenter: &str, node: &str) -> Option<&'a HostIdentity> {
-    let is_named = |host: &HostIdentity| {
-        host.datacenter.eq_ignore_ascii_case(datacenter) && host.node.eq_ignore_ascii_case(node)
-    };
-    let removed = catalog.removed_hosts().iter().filter_map(|id| catalog.token(*id));
-    let named = removed.filter(|token| token.host.as_deref().is_some_and(is_named));
-    named.max_by_key(|token| token.created)?.host.as_deref()
+    catalog.removed_host_tokens(datacenter, node).max_by_key(|token| token.created)?.host.as_deref()
 }
 
 fn all_removed_servers(catalog: &Catalog) -> impl Iterator<Item = (Uuid, &HostIdentity)> {
-    let removed = catalog.removed_hosts().iter();
+    let removed = catalog.removed_server_tokens().iter();
     let hosts = removed.filter_map(|id| Some((*id, catalog.token(*id)?.host.as_deref()?)));
-    hosts.filter(|(_, host)| host.is_server && !host.is_for_replication)
+    hosts.filter(|(_, host)| !host.is_for_replication)
 }

@@ -30,8 +30,10 @@ pub async fn follow_hosts(context: Arc<Context>, raft: Raft) {
         let current = (authority, catalog.removed_hosts().clone(), reinstated);
         if current != published {
             let (authority, removed, reinstated) = &current;
-            let is_refused =
-                |accessor: &Uuid| key_of(&catalog, *accessor).is_none_or(|key| !reinstated.contains(&key));
+            let is_refused = |accessor: &Uuid| {
+                reinstated.is_empty()
+                    || key_of(&catalog, *accessor).is_none_or(|key| !reinstated.contains(&key))
+            };
             let hosts =
                 InvitedHosts::new(authority.as_deref(), removed.iter().copied().filter(is_refused).collect());
             context.tls.change_automatic(|automatic| automatic.hosts = hosts);

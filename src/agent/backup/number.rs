@@ -13,7 +13,7 @@ use chrono::{DateTime, Utc};
 use tokio::{sync::watch, time::sleep};
 
 use super::{name::NUMBER_MAX, state::Backups};
-use lictor_cluster::Server;
+use lictor_cluster::{Server, ServerView};
 use lictor_gossip::{Member, Members, Pool, Status};
 use lictor_io::{atomic_file, task::spawn_blocking};
 
@@ -21,6 +21,7 @@ use lictor_io::{atomic_file, task::spawn_blocking};
 pub struct Numbers {
     highest: watch::Sender<u64>,
     members: watch::Receiver<Members>,
+    servers: ServerView,
     /// The number of the last snapshot that this server has restored.
     restored: watch::Receiver<u64>,
     /// `None` if the agent stores nothing.
@@ -40,13 +41,19 @@ impl Numbers {
         let bytes = file.as_ref().and_then(|file| atomic_file::read(file).ok().flatten());
         let stored = bytes.and_then(|bytes| String::from_utf8_lossy(&bytes).trim().parse().ok());
         let highest = watch::Sender::new(stored.unwrap_or(0));
-        Numbers { highest, members, restored: server.restored_number(), file }
+        Numbers {
+            highest,
+            servers: ServerView::new(members.clone()),
+            members,
+            restored: server.restored_number(),
+            file,
+        }
     }
 
     /// Returns the highest number of this server, of the other servers and of a restored snapshot.
     pub(super) fn highest(&self) -> u64 {
-        let members = self.members.borrow().clone();
-        let announced = members.values().filter_map(|member| announced_by(member));
+        let servers = self.servers.get();
+        let announced = servers.values().filter_map(|member| announced_by(member));
         let known = announced.chain([*self.restored.borrow(), *self.highest.borrow()]);
         known.filter(|number| *number <= NUMBER_MAX).max().unwrap_or(0)
     }
@@ -75,7 +82,7 @@ impl Numbers {
             if settings.borrow_and_update().is_some() {
                 self.record(0);
                 let highest = *own.borrow_and_update();
-                if highest > announced_by_living(&members.borrow_and_update()) {
+                if highest > announced_by_living(&self.servers.get()) {
                     // If the tags are too large, the other servers rely on their clocks.
                     let _is_announced = pool.set_tag(TAG.into(), Some(highest.to_string().into())).await;
                 }

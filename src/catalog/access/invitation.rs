@@ -231,6 +231,31 @@ impl Catalog {
         &self.acls.tokens.lookups.of_removed_hosts
     }
 
+    /// Returns the accessor IDs of the tokens of removed servers.
+    #[doc(hidden)]
+    pub fn removed_server_tokens(&self) -> &imbl::OrdSet<Uuid> {
+        &self.acls.tokens.lookups.of_removed_servers
+    }
+
+    /// Returns the tokens of the removed hosts with this name.
+    #[doc(hidden)]
+    pub fn removed_host_tokens(
+        &self,
+        datacenter: &str,
+        node: &str,
+    ) -> impl Iterator<Item = &Arc<Token>> + use<'_> {
+        let key = |id| (fold_key(&datacenter.into()), fold_key(&node.into()), id);
+        let hosts = self.acls.tokens.lookups.by_removed_host.range(key(Uuid::nil())..=key(Uuid::max()));
+        hosts.filter_map(|(_, _, id)| self.token(*id))
+    }
+
+    /// Returns the datacenter, the node and the accessor ID of each token of a current host. Comparing two versions of this set
+    /// costs only their difference.
+    #[doc(hidden)]
+    pub fn host_index(&self) -> &imbl::OrdSet<(Text, Text, Uuid)> {
+        &self.acls.tokens.lookups.by_host
+    }
+
     /// Gives a restored catalog the hosts of `current` with their authority. A restore must neither lock out the hosts that
     /// have joined since the snapshot, nor undo a removal or a change of allowed services.
     pub(crate) fn keep_hosts(&mut self, current: &Catalog) {
@@ -257,8 +282,16 @@ impl Catalog {
 
     /// Returns each removed host whose name another one has taken, with the token of that one.
     pub fn displaced_hosts(&self) -> impl Iterator<Item = (&HostIdentity, &Arc<Token>)> {
-        let removed = self.removed_hosts().iter().filter_map(|id| self.token(*id)?.host.as_deref());
-        removed.filter_map(|host| Some((host, self.host_tokens(&host.datacenter, &host.node).next()?)))
+        // With ephemeral hosts, there can be far more removed names than current ones.
+        let lookups = &self.acls.tokens.lookups;
+        let smaller = std::cmp::min_by_key(&lookups.by_removed_host, &lookups.by_host, |index| index.len());
+        let mut last = None;
+        let names = smaller.iter().map(|(datacenter, node, _)| (datacenter, node));
+        names.filter(move |name| last.replace(*name) != Some(*name)).flat_map(move |(datacenter, node)| {
+            let removed =
+                self.removed_host_tokens(datacenter, node).filter_map(|token| token.host.as_deref());
+            removed.filter_map(move |host| Some((host, self.host_tokens(datacenter, node).next()?)))
+        })
     }
 
     fn keep_host_tokens(&mut self, current: &Catalog, deletes_others: bool) {

@@ -21,6 +21,9 @@ pub struct TokenLookups {
     /// Tokens of hosts that were not removed, by datacenter and node.
     pub by_host: imbl::OrdSet<(Key, Key, Uuid)>,
     pub of_removed_hosts: imbl::OrdSet<Uuid>,
+    /// Tokens of removed hosts, by datacenter and node.
+    pub by_removed_host: imbl::OrdSet<(Key, Key, Uuid)>,
+    pub of_removed_servers: imbl::OrdSet<Uuid>,
     /// The own tokens of the servers that were not removed.
     pub of_servers: imbl::OrdSet<Uuid>,
     /// Number of tokens with templated policies.
@@ -151,7 +154,15 @@ impl Lookups<Token> for TokenLookups {
     fn add(&mut self, token: &Token) -> bool {
         self.by_expiry.extend(token.expires_at.map(|at| (at, token.accessor)));
         match token.host.as_deref() {
-            Some(host) if host.is_removed => self.of_removed_hosts.extend([token.accessor]),
+            Some(host) if host.is_removed => {
+                self.of_removed_hosts.insert(token.accessor);
+                self.of_removed_servers.extend(host.is_server.then_some(token.accessor));
+                self.by_removed_host.insert((
+                    fold_key(&host.datacenter),
+                    fold_key(&host.node),
+                    token.accessor,
+                ));
+            }
             Some(host) if host.is_former => {}
             Some(host) => {
                 self.of_servers
@@ -172,7 +183,10 @@ impl Lookups<Token> for TokenLookups {
         if let Some(host) = &token.host {
             self.of_removed_hosts.remove(&token.accessor);
             self.of_servers.remove(&token.accessor);
-            self.by_host.remove(&(fold_key(&host.datacenter), fold_key(&host.node), token.accessor));
+            self.of_removed_servers.remove(&token.accessor);
+            let key = (fold_key(&host.datacenter), fold_key(&host.node), token.accessor);
+            self.by_host.remove(&key);
+            self.by_removed_host.remove(&key);
         }
         if let Some(at) = token.expires_at {
             self.by_expiry.remove(&(at, token.accessor));

@@ -387,9 +387,8 @@ impl MemberReconciler {
 }
 
 fn is_removed_host(catalog: &Catalog, datacenter: &str, key: &Key) -> bool {
-    let mut removed = catalog.removed_hosts().iter().filter_map(|id| catalog.token(*id)?.host.as_ref());
     catalog.host_tokens(datacenter, key).next().is_none()
-        && removed.any(|host| *host.datacenter == *datacenter && *fold(&host.node) == **key)
+        && catalog.removed_host_tokens(datacenter, key).next().is_some()
 }
 
 /// Returns whether the datacenter has client agents. If not, the other servers take their place in the detection of

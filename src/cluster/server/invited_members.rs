@@ -2,18 +2,18 @@
 //! can announce any name and any role, so the leader compares them with the tokens of the hosts.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
 };
 
 use tokio::sync::watch;
 
-use super::{Server, reports::shorten};
+use super::{Server, doubtful_members::DoubtfulMembers, reports::shorten};
 use crate::{
     agent_node::{is_claimed_by, is_of_agent},
     now,
 };
-use lictor_catalog::{Catalog, Key, Subscribe, Table, Topic, changes_of, fold_key};
+use lictor_catalog::{Catalog, Key, Subscribe, Table, Topic, changes_of};
 use lictor_gossip::{Member, Members, Status};
 use lictor_io::{
     driver::Driver,
@@ -59,10 +59,11 @@ impl Server {
             .on_change(self.raft.leadership());
         let job = self.supervisor.job(Code::MemberNotInvited);
         let mut before = Members::default();
+        let mut doubtful = DoubtfulMembers::default();
         let count = async move || {
             let current = self.members.borrow().clone();
             self.note_contacts(&std::mem::replace(&mut before, current.clone()), &current);
-            let (all, parts) = self.counted_members(current);
+            let (all, parts) = self.counted_members(current, &mut doubtful);
             job.set(parts);
             counted.send_if_modified(|counted| std::mem::replace(counted, all) != *counted);
         };
@@ -70,9 +71,13 @@ impl Server {
     }
 
     /// Returns the members that count. On the leader, it also returns the ignored living members, for `lictor status`.
-    pub(super) fn counted_members(&self, mut all: Members) -> (Members, BTreeMap<String, Cause>) {
+    pub(super) fn counted_members(
+        &self,
+        mut all: Members,
+        doubtful: &mut DoubtfulMembers,
+    ) -> (Members, BTreeMap<String, Cause>) {
         let (is_fresh, mut parts) = (self.raft.fresh().load(Ordering::Acquire), BTreeMap::new());
-        for (key, is_removed) in self.ignored_members(&all, &self.raft.catalog()) {
+        for (key, is_removed) in self.ignored_members(&all, &self.raft.catalog(), doubtful) {
             let Some(member) = all.remove(&key) else { continue };
             if member.status.is_present() && self.raft.is_leader() {
                 let node = member.name.to_string();
@@ -88,12 +93,16 @@ impl Server {
 
     /// Returns the members that the leader ignores, each with whether it is a removed host whose node must go.
     /// A client agent without an invitation counts once it has registered its node, for which it needs a token.
-    fn ignored_members(&self, members: &Members, catalog: &Catalog) -> Vec<(Key, bool)> {
+    fn ignored_members(
+        &self,
+        members: &Members,
+        catalog: &Catalog,
+        doubtful: &mut DoubtfulMembers,
+    ) -> Vec<(Key, bool)> {
         let datacenter = &self.identity.datacenter;
-        let removed = catalog.removed_hosts().iter().filter_map(|id| catalog.token(*id)?.host.as_ref());
-        let removed: BTreeSet<Key> =
-            removed.filter(|it| it.datacenter == *datacenter).map(|it| fold_key(&it.node)).collect();
-        let others = members.iter().filter(|(_, member)| member.name != self.identity.node_name);
+        let doubtful =
+            doubtful.follow(members, catalog, datacenter).iter().filter_map(|key| members.get_key_value(key));
+        let others = doubtful.filter(|(_, member)| member.name != self.identity.node_name);
         let ignored = others.filter_map(|(key, member)| {
             let (node, id) = (catalog.node(key), member.tag("id").and_then(|id| id.parse().ok()));
             let is_registered = || node.is_some_and(|node| is_claimed_by(node, id, member.address.ip()));
@@ -102,7 +111,8 @@ impl Server {
                     Some(host) => (member.is_server() && !host.is_server, false),
                     None => (
                         member.is_server() || !is_registered(),
-                        removed.contains(key) && node.is_none_or(|node| is_of_agent(node)),
+                        catalog.removed_host_tokens(datacenter, key).next().is_some()
+                            && node.is_none_or(|node| is_of_agent(node)),
                     ),
                 };
             (is_ignored || is_removed).then(|| (key.clone(), is_removed))

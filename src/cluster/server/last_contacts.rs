@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use imbl::ordmap::DiffItem;
+
 use super::Server;
 use crate::clock::unix_nanos;
 use lictor_catalog::{Key, Text, fold_key};
@@ -20,10 +22,16 @@ impl Server {
 
     pub(super) fn note_contacts(&self, before: &Members, current: &Members) {
         let mut times = lock(&self.last_contacts);
-        times.retain(|name, _| current.get(name).is_some_and(|member| !member.status.is_present()));
-        for (name, _) in current.iter().filter(|(_, member)| !member.status.is_present()) {
-            if before.get(name).is_some_and(|member| member.status.is_present()) {
-                times.extend(unix_nanos().map(|now| (name.clone(), now)));
+        for change in before.diff(current) {
+            match change {
+                DiffItem::Update { old: (_, old), new: (name, new) } if !new.status.is_present() => {
+                    let time = unix_nanos().filter(|_| old.status.is_present());
+                    times.extend(time.map(|time| (name.clone(), time)));
+                }
+                DiffItem::Update { new: (name, _), .. } | DiffItem::Remove(name, _) => {
+                    times.remove(name);
+                }
+                DiffItem::Add(..) => {}
             }
         }
     }

@@ -16,6 +16,7 @@ mod bootstrap;
 mod bootstrap_task;
 mod coordinates;
 pub(super) mod departure;
+mod doubtful_members;
 mod first_contact;
 pub(super) mod health;
 mod invited_members;
@@ -220,7 +221,7 @@ impl Server {
         if self.rpc.connector().tls.as_ref().is_some_and(|tls| tls.is_invited()) {
             // The first value must be filtered, too: a sole server may become the leader before the task below has run.
             let current = members.borrow().clone();
-            let counted = watch::Sender::new(self.counted_members(current).0);
+            let counted = watch::Sender::new(self.counted_members(current, &mut Default::default()).0);
             members = counted.subscribe();
             spawn_until(tasks, stop, self.clone().follow_invited_members(counted));
             spawn_until(tasks, stop, self.clone().follow_absences());
