@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
 };
 
+use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::sleep_until};
 use uuid::Uuid;
 
@@ -17,6 +18,7 @@ use super::{
     server_choice::{Affiliation, ServerChoice, announced_id, is_foreign},
     server_member::server_members,
     state::Cluster,
+    stored_servers::{Fleet, StoredServers},
 };
 use lictor_catalog::{Subscribe, Text};
 use lictor_gossip::{Member, Members, Status};
@@ -29,7 +31,17 @@ pub(super) struct OwnDatacenter {
     /// `None` without a data directory.
     file: Option<PathBuf>,
     /// Content of the file at the start.
-    stored: Affiliation,
+    stored: StoredDatacenter,
+}
+
+/// Content of the file. [`Affiliation`] describes the IDs.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct StoredDatacenter {
+    id: Option<Uuid>,
+    foreign_id: Option<Uuid>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fleet: Option<Fleet>,
 }
 
 const FILE: &str = "datacenter.json";
@@ -41,9 +53,9 @@ impl OwnDatacenter {
         OwnDatacenter { id: watch::Sender::new(None), file: folder.map(|it| it.join(FILE)), stored }
     }
 
-    async fn save(&self, affiliation: Affiliation) {
+    async fn save(&self, content: StoredDatacenter) {
         let Some(file) = self.file.clone() else { return };
-        if let Ok(Err(error)) = spawn_blocking(move || atomic_file::write_json(&file, &affiliation)).await {
+        if let Ok(Err(error)) = spawn_blocking(move || atomic_file::write_json(&file, &content)).await {
             tracing::warn!(error, "failed to store the ID of the datacenter");
         }
     }
@@ -62,18 +74,24 @@ pub fn followed_datacenter_id(folder: &Path) -> Option<Uuid> {
 /// Replaces the stored datacenter ID, before the agent opens its cluster. The former one counts as foreign from then on.
 pub fn set_followed_datacenter_id(folder: &Path, id: Option<Uuid>) -> Result<(), String> {
     let foreign_id = load(folder).id.filter(|former| id.is_some_and(|id| id != *former));
-    atomic_file::write_json(&folder.join(FILE), &Affiliation { id, foreign_id })
+    atomic_file::write_json(&folder.join(FILE), &StoredDatacenter { id, foreign_id, fleet: None })
 }
 
 /// A file that cannot be used counts as missing, because the servers have the ID.
-fn load(folder: &Path) -> Affiliation {
+fn load(folder: &Path) -> StoredDatacenter {
     atomic_file::read_json(&folder.join(FILE)).ok().flatten().unwrap_or_default()
 }
 
 /// Updates the list of other servers whenever the members change.
 pub async fn follow_servers(cluster: Arc<Cluster>) {
     let (mut members, own) = (cluster.members.clone(), &cluster.own_datacenter);
-    let (mut choice, mut saved) = (ServerChoice::new(own.stored, now()), own.stored);
+    let mut saved = own.stored.clone();
+    let mut choice = ServerChoice::new(Affiliation { id: saved.id, foreign_id: saved.foreign_id }, now());
+    // Only an invited host can tell by TLS that a stored address still belongs to one of its servers.
+    let is_invited = cluster.rpc.connector().tls.as_ref().is_some_and(|tls| tls.is_invited());
+    let stores_servers = is_invited && cluster.server().is_none();
+    let mut stored =
+        StoredServers::new(saved.fleet.clone().filter(|_| stores_servers && saved.id.is_some()), now());
     loop {
         let all = members.borrow_and_update().clone();
         let generations = all.values().map(|member| member.generation);
@@ -97,15 +115,32 @@ pub async fn follow_servers(cluster: Arc<Cluster>) {
         }
         let id = choice.affiliation.id;
         own.id.send_if_modified(|known| std::mem::replace(known, id) != id);
-        expect_datacenter(&cluster, id, &known);
-        let servers = cluster.other_servers(&known);
-        if cluster.rpc.update(&servers, all.len()) {
+        let mut servers = cluster.other_servers(&known);
+        let mut size = all.len();
+        let with_id =
+            known.values().find(|server| server.status == Status::Alive && announced_id(server) == id);
+        let mut with_id = with_id.map(|server| server.name.clone());
+        if stores_servers {
+            stored.follow(&servers, size, now());
+        }
+        if let Some((fleet, until)) = stored.at_start(now()) {
+            size = size.max(fleet.members);
+            next_update = Some(next_update.map_or(until, |at| at.min(until)));
+            if known.is_empty() {
+                servers = fleet.servers();
+                with_id = servers.first().map(|server| server.name.clone());
+            }
+        }
+        expect_datacenter(&cluster, id, with_id);
+        if cluster.rpc.update(&servers, size) {
             tracing::info!(servers = servers.len(), "found a server");
             cluster.servers_changed();
         }
-        if saved != choice.affiliation {
-            saved = choice.affiliation;
-            own.save(saved).await;
+        let current =
+            StoredDatacenter { id, foreign_id: choice.affiliation.foreign_id, fleet: stored.fleet.clone() };
+        if saved != current {
+            saved = current.clone();
+            own.save(current).await;
         }
         let is_due = async {
             match (next_update, cluster.server()) {
@@ -115,17 +150,16 @@ pub async fn follow_servers(cluster: Arc<Cluster>) {
             }
         };
         tokio::select! {
-            // If gossip has ended, the known servers stay.
-            changed = members.changed() => if changed.is_err() { return },
+            // If gossip has ended, the known servers stay, and the stored ones still expire.
+            Ok(()) = members.changed() => {}
             () = is_due => {}
         }
     }
 }
 
-/// Restricts requests to servers with this ID, while gossip shows a living one. A server with another ID may have the
+/// Restricts requests to servers with this ID, if `server` names one that has it. A server with another ID may have the
 /// address of a former one before gossip has noticed the change.
-fn expect_datacenter(cluster: &Cluster, id: Option<Uuid>, known: &Members) {
-    let server = known.values().find(|it| it.status == Status::Alive && announced_id(it) == id);
+fn expect_datacenter(cluster: &Cluster, id: Option<Uuid>, server: Option<Text>) {
     cluster.rpc.expect_datacenter(id.filter(|_| server.is_some()));
     // A server sends its own identity.
     if cluster.server().is_some() {
@@ -133,7 +167,7 @@ fn expect_datacenter(cluster: &Cluster, id: Option<Uuid>, known: &Members) {
     }
     match id.zip(server) {
         Some((datacenter_id, server)) => {
-            cluster.rpc.set_identity(ServerIdentity { datacenter_id, node: server.name.clone() })
+            cluster.rpc.set_identity(ServerIdentity { datacenter_id, node: server })
         }
         None => cluster.rpc.clear_identity(),
     }

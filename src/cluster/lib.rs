@@ -49,6 +49,7 @@ mod server_view;
 mod setup;
 mod sign_error;
 mod state;
+mod stored_servers;
 mod tokens;
 pub mod watch;
 mod write_error;
