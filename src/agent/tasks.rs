@@ -12,7 +12,7 @@ use super::{
     dns::{
         datacenters, failed_hosts, failover_replicas, forward, freshness, rights, start, transfers, zones,
     },
-    gossip::{blocked_packets, health_reports, membership, shortage, wan},
+    gossip::{blocked_packets, health_reports, membership, no_leader, shortage, wan},
     history,
     host::{certificates, interfaces, presence, resolver},
     http::metrics,
@@ -93,6 +93,13 @@ impl Shared {
         }
         let (pool, data_dir) = (membership.pool.clone(), self.data_dir.clone());
         spawn_until(tasks, stop, health_reports::run(cluster.clone(), registrations.clone(), pool, data_dir));
+        if cluster.identity().server {
+            spawn_until(
+                tasks,
+                stop,
+                no_leader::announce(cluster.clone(), registrations.clone(), membership.pool.clone()),
+            );
+        }
         let record = history::record(membership.history.clone(), cluster.clone(), registrations.clone());
         spawn_until(tasks, stop, record);
     }

@@ -21,7 +21,7 @@ use super::{
     stored_servers::{Fleet, StoredServers},
 };
 use lictor_catalog::{Subscribe, Text};
-use lictor_gossip::{Member, Members, Status};
+use lictor_gossip::{Member, Members, Presence, Status};
 use lictor_io::{atomic_file, clock::since_1970, task::spawn_blocking};
 use lictor_rpc::{Address, ServerIdentity};
 
@@ -182,6 +182,18 @@ impl Cluster {
     /// Returns the servers of this datacenter that are alive, except this agent.
     pub fn other_live_servers(&self) -> Vec<Address> {
         self.other_servers(&self.server_view.get())
+    }
+
+    /// Returns whether gossip shows a living server with a leader. One of 0.3.0 only announces after 30 s that it is cut off.
+    #[doc(hidden)]
+    pub fn has_leader_in_gossip(&self) -> bool {
+        self.server_view.get().values().any(|server| {
+            let is_running = matches!(Presence::of(&server.tags), None | Some(Presence::Running));
+            server.status == Status::Alive
+                && is_running
+                && !server.announces_no_leader()
+                && !self.is_foreign(server)
+        })
     }
 
     /// Returns the names of the living servers in the gossip pool that have another datacenter ID.

@@ -53,6 +53,16 @@ impl fmt::Display for Status {
 }
 
 impl Member {
+    /// The tag that a server has while it lacks a leader.
+    #[doc(hidden)]
+    pub const NO_LEADER_TAG: &str = "lictor_no_leader";
+
+    /// Returns whether this server has had no leader that can commit for some seconds. Servers of 0.3.0 do not announce that.
+    #[doc(hidden)]
+    pub fn announces_no_leader(&self) -> bool {
+        self.is_server() && self.tags.contains_key(Member::NO_LEADER_TAG)
+    }
+
     pub fn tag(&self, name: &str) -> Option<&Text> {
         self.tags.get(name)
     }

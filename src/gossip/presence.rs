@@ -8,7 +8,7 @@ use crate::member::Tags;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     Running,
-    /// It has had no contact with a leader for some time.
+    /// It has had no contact with a leader for some time. A client agent announces that only if the servers have one.
     CutOff,
     /// Its agent is stopping, and has [`RESTART_TIME`] to return.
     Restarting,

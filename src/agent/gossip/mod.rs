@@ -6,5 +6,6 @@ pub(crate) mod health_reports;
 pub(crate) mod members;
 pub(crate) mod membership;
 pub(crate) mod metrics;
+pub(crate) mod no_leader;
 pub(crate) mod shortage;
 pub(crate) mod wan;

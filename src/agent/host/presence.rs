@@ -29,8 +29,13 @@ pub struct Departure {
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Time without a leader after which a host announces that. An election causes no gossip this way.
+/// Time without a leader after which a server announces that it is cut off.
 const CUT_OFF_TIME: Duration = Duration::from_secs(30);
+/// Time for which a client agent must lack a leader that gossip shows, before it announces that it is cut off. It exceeds
+/// `CUT_OFF_TIME`, because servers of 0.3.0 show an outage no sooner.
+const CLIENT_CUT_OFF_TIME: Duration = Duration::from_secs(40);
+/// Further time for each member, because a large fleet needs longer to connect again after an outage.
+const CUT_OFF_TIME_PER_MEMBER: Duration = Duration::from_millis(25);
 /// Time in which gossip sends a changed tag to several members, which pass it on.
 const SEND_TIME: Duration = Duration::from_millis(300);
 /// Longest time by which a shutdown waits for its instances to leave DNS. The programs stop after that in any case.
@@ -93,15 +98,28 @@ impl Shared {
 
 /// Keeps the tag of a permanent host current, until its agent restarts.
 pub async fn announce(shared: Arc<Shared>) {
-    let mut last_contact = Instant::now();
+    let mut cut_off_since = Instant::now();
     let mut announced = None;
     let follow = async {
         loop {
-            if !is_cut_off(&shared.cluster, &shared.registrations) {
-                last_contact = Instant::now();
+            let cluster = &shared.cluster;
+            let is_server = cluster.identity().server;
+            let is_cut_off = is_cut_off(cluster, &shared.registrations);
+            // An outage of the servers must change no record of a client agent, because every member verifies each change.
+            let is_outage = || !is_server && !cluster.has_leader_in_gossip();
+            if !is_cut_off || is_outage() {
+                cut_off_since = Instant::now();
             }
-            let presence =
-                if last_contact.elapsed() < CUT_OFF_TIME { Presence::Running } else { Presence::CutOff };
+            let wait = match is_server {
+                true => CUT_OFF_TIME,
+                false => CLIENT_CUT_OFF_TIME + CUT_OFF_TIME_PER_MEMBER * cluster.member_count() as u32,
+            };
+            let stays_cut_off = is_cut_off && announced == Some(Presence::CutOff);
+            let presence = if stays_cut_off || cut_off_since.elapsed() >= wait {
+                Presence::CutOff
+            } else {
+                Presence::Running
+            };
             if shared.is_permanent() && announced.replace(presence) != Some(presence) {
                 shared.set_presence(presence).await;
             }

@@ -31,6 +31,7 @@ mod intruders;
 mod invitations;
 mod invited_hosts;
 mod kept_voters;
+mod large_pools;
 mod latest_queries;
 mod listeners;
 mod long_runs;
@@ -107,6 +108,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     invitations::SCENARIOS,
     invited_hosts::SCENARIOS,
     kept_voters::SCENARIOS,
+    large_pools::SCENARIOS,
     latest_queries::SCENARIOS,
     listeners::SCENARIOS,
     long_runs::SCENARIOS,
