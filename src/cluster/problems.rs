@@ -51,11 +51,13 @@ fn shared(cluster: &Cluster) -> Vec<Problem> {
         };
         problems.push(Problem::with_text(Code::AgentCertificateNotRenewed, node, text));
     }
-    let https_end = tls.and_then(|tls| chrono::DateTime::from_timestamp(tls.https_end_secs()?, 0));
-    if let Some(tls) = tls.filter(|tls| https_end.is_some() || tls.enrollment_problem().is_none())
+    let https_end = || tls.and_then(|tls| chrono::DateTime::from_timestamp(tls.https_end_secs()?, 0));
+    if let Some(tls) = tls
         && let Some(reason) = tls.https_problem()
+        && (https_end().is_some() || tls.enrollment_problem().is_none())
     {
-        let end = https_end.map(|end| format!("; the current one is valid until {end}")).unwrap_or_default();
+        let end =
+            https_end().map(|end| format!("; the current one is valid until {end}")).unwrap_or_default();
         let text = format!("this agent cannot get or renew its certificate for HTTPS: {reason}{end}");
         problems.push(Problem::with_text(Code::HttpsCertificateNotRenewed, node, text));
     }

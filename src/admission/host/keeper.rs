@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use rustls::pki_types::CertificateDer;
+use rustls::{pki_types::CertificateDer, sign::CertifiedKey};
 use tokio::{
     sync::{SetOnce, oneshot, watch},
     time::timeout,
@@ -47,6 +47,8 @@ pub struct Keeper {
     /// The keys to which each pool changes, and how far it is.
     pub(super) pools: Mutex<[(Vec<Secret>, KeyStep); 2]>,
     pub(super) files: Files,
+    /// The certificate of this agent that was parsed last, and its end in seconds since 1970.
+    parsed_certificate: Mutex<Option<(Arc<CertifiedKey>, i64)>>,
     pub(crate) displaced: DisplacedKeys,
     /// The addresses at which servers have last called, or that members have named. The newest comes last.
     pub(super) heard: Mutex<Vec<(SocketAddr, Kind)>>,
@@ -121,6 +123,7 @@ impl Keeper {
             stored: watch::Sender::new(stored.into()),
             pools: Mutex::default(),
             files,
+            parsed_certificate: Mutex::default(),
             displaced: Arc::default(),
             heard: Mutex::default(),
             rivals: Mutex::default(),
@@ -211,13 +214,22 @@ impl Keeper {
 
     /// Returns what the servers should store about this agent.
     pub(crate) fn agent(&self) -> HostAgent {
-        let own = self.tls.automatic().own;
-        let info = own.and_then(|own| CertificateInfo::from_der(own.end_entity_cert().ok()?).ok());
         HostAgent {
             is_key_in_data: self.missing_key_file.as_ref().is_some_and(|file| !file.exists()),
-            expires_secs: info.map_or(0, |info| info.not_after),
+            expires_secs: self.certificate_end_secs().unwrap_or(0),
             ..self.key.agent()
         }
+    }
+
+    /// Returns the end of this agent's certificate. Each certificate is parsed once, because an idle agent asks every second.
+    fn certificate_end_secs(&self) -> Option<i64> {
+        let own = self.tls.automatic().own?;
+        let mut parsed = lock(&self.parsed_certificate);
+        if !parsed.as_ref().is_some_and(|(known, _)| Arc::ptr_eq(known, &own)) {
+            let end_secs = CertificateInfo::from_der(own.end_entity_cert().ok()?).ok()?.not_after;
+            *parsed = Some((own, end_secs));
+        }
+        parsed.as_ref().map(|(_, end_secs)| *end_secs)
     }
 
     /// Returns whether the certificate of this agent has its key, and the authority that signs now has signed it.
