@@ -83,10 +83,33 @@ impl Agent {
     /// Returns what could not be bound or started. No task keeps running then.
     pub async fn start(
         identity: Arc<Identity>,
-        mut settings: Settings,
+        settings: Settings,
         resources: Resources,
         read_config: ReadConfig,
     ) -> Result<Agent, String> {
+        Agent::start_with(identity, settings, resources, read_config, None).await
+    }
+
+    /// Starts a light host of `benches/fleet`: a client agent with only the tasks that talk to the servers.
+    #[doc(hidden)]
+    pub async fn start_light(
+        identity: Arc<Identity>,
+        settings: Settings,
+        resources: Resources,
+        start_pool: &membership::StartPool,
+    ) -> Result<Agent, String> {
+        let read_config: ReadConfig = Box::new(|| Err("a light host cannot reload".into()));
+        Agent::start_with(identity, settings, resources, read_config, Some(start_pool)).await
+    }
+
+    async fn start_with(
+        identity: Arc<Identity>,
+        mut settings: Settings,
+        resources: Resources,
+        read_config: ReadConfig,
+        light_pool: Option<&membership::StartPool>,
+    ) -> Result<Agent, String> {
+        let is_full = light_pool.is_none();
         // Queries may be waiting in inherited sockets, and an invited agent is the name server of its host.
         let serves = CancellationToken::new();
         if resources.activation.dns.udp.is_empty() && !settings.reloadable.tls.auto_encrypt.is_invited {
@@ -114,9 +137,19 @@ impl Agent {
                 pool.joining.addresses.retain(|join| !join.ip().is_some_and(|ip| keeper.has_abandoned(ip)));
             }
         }
-        let (membership, pool_task) =
-            membership::start(identity.clone(), &settings, state_dir, keeper.as_deref(), stop.clone())?;
+        let start_pool = light_pool.unwrap_or(&lictor_gossip::Pool::start_with);
+        let (membership, pool_task) = membership::start(
+            identity.clone(),
+            &settings,
+            state_dir,
+            keeper.as_deref(),
+            start_pool,
+            stop.clone(),
+        )?;
         let (cluster, cluster_tasks) = open_cluster(&identity, &mut settings, &membership, state_dir).await?;
+        if let Some(replica) = cluster.replica().filter(|_| !is_full) {
+            replica.discard_rows();
+        }
         configure_cluster(&cluster, &mut settings, data_dir).await;
         keeper.iter().for_each(|keeper| keeper.apply_tokens(cluster.tokens()));
         let datacenter_id = cluster.raft().and_then(|raft| raft.catalog().datacenter_id());
@@ -160,8 +193,13 @@ impl Agent {
         }
         local.set_sidecar_ports(settings.sidecar_ports.clone());
         local.reload(take(&mut reloadable.services), take(&mut reloadable.checks));
-        let (registrations, storage_files) =
-            Registrations::open(cluster.clone(), local, data_dir, runner, reloadable.local)?;
+        let (registrations, storage_files) = Registrations::open(
+            cluster.clone(),
+            local,
+            data_dir.filter(|_| is_full),
+            runner,
+            reloadable.local,
+        )?;
         registrations.advertise(settings.tagged_addresses);
         registrations.set_locality(&reloadable.dns.locality);
         let mesh = Arc::new(Mesh::open(&cluster, state_dir, stop.clone()));
@@ -196,7 +234,7 @@ impl Agent {
         if let (Some(datacenters), Some(_)) = (shared.cluster.datacenters(), &shared.wan) {
             datacenters.set_joining(true);
         }
-        let (dns_handler, https_dns) = shared.serve_dns(listeners.dns, &mut tasks, &stop);
+        let dns_handlers = is_full.then(|| shared.serve_dns(listeners.dns, &mut tasks, &stop));
         shared.record_health(settings.free_bytes_min, &mut tasks, &stop);
         shared.cluster.start(&mut tasks, &stop);
         shared.registrations.set(reloadable.local, &reloadable.node_meta);
@@ -205,23 +243,39 @@ impl Agent {
         tasks.spawn_boxed(local::process_check_results(registrations.clone(), results_queue, stop.clone()));
         let sync = local::run(registrations.clone(), membership.leave_started.clone(), stop.clone());
         shared.spawn_with_token(sync, &mut tasks, &stop);
-        if settings.watches_listeners {
+        if settings.watches_listeners && is_full {
             spawn_until(&mut tasks, &stop, local::watch_listeners(registrations.clone()));
         }
         shared.stay_present(&mut tasks, &stop);
         spawn_until(&mut tasks, &stop, host::standing::follow(shared.clone()));
         let joins = Joins { lan: pool.joining.addresses.clone(), wan: wan_pool.joining.addresses.clone() };
         shared.run_pools((pool, pool_task), (wan_pool, wan_task), &agent_tls, &mut tasks, &stop);
+        if is_full {
+            shared.watch_pools(&mut tasks, &stop);
+        }
         shared.report_problems(&mut tasks, &stop);
-        shared.watch_host(&identity, &agent_tls, &mut tasks, &stop);
+        if is_full {
+            shared.watch_host(&identity, &agent_tls, &mut tasks, &stop);
+        }
         shared.follow_sources(settings.containers, &mut tasks, &stop);
         shared.make_backups(settings.free_bytes_min, &mut tasks, &stop);
         let admission = shared.admission_context();
         lictor_admission::start(&admission, seed, joins, shared.token_stored.clone(), &mut tasks, &stop);
-        shared.send_metrics(reloadable.telemetry, &mut tasks, &stop);
+        if is_full {
+            shared.send_metrics(reloadable.telemetry, &mut tasks, &stop);
+        }
         let audit_task = shared.start_audit_log(audit_file);
         let rpc = listeners.rpc.map(|server| server.with_tls(agent_tls));
-        shared.serve_api((listeners.http, listeners.grpc), rpc, dns_handler, https_dns, &mut tasks, &stop);
+        if let Some((dns_handler, https_dns)) = dns_handlers {
+            shared.serve_api(
+                (listeners.http, listeners.grpc),
+                rpc,
+                dns_handler,
+                https_dns,
+                &mut tasks,
+                &stop,
+            );
+        }
         stop_on_error.disarm();
         Ok(Agent {
             shared,

@@ -71,7 +71,7 @@ impl Shared {
         }
     }
 
-    /// Starts the tasks that follow the LAN pool and the WAN pool, report health by gossip, and record the history.
+    /// Starts the tasks that follow the LAN pool and the WAN pool.
     pub(super) fn run_pools(
         &self,
         (pool, task): (PoolSettings, JoinHandle<EndReason>),
@@ -88,6 +88,11 @@ impl Shared {
             let (tls, failed) = (tls.clone(), membership.join_failed.clone());
             tasks.spawn_boxed(wan::run(wan, cluster.clone(), wan_pool, tls, failed, task, stop.clone()));
         }
+    }
+
+    /// Starts the tasks that notice blocked packets, report health by gossip, and record the history.
+    pub(super) fn watch_pools(&self, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+        let Shared { cluster, registrations, membership, .. } = self;
         for pool in [&membership.pool].into_iter().chain(self.wan.as_ref().map(|wan| &wan.pool)) {
             spawn_until(tasks, stop, blocked_packets::watch(pool.clone(), cluster.supervisor().clone()));
         }

@@ -23,8 +23,8 @@ use lictor_io::{mutex::lock, supervisor::Supervisor, threads::ReservedThread};
 /// Handle of a running pool. The pool keeps running if all handles are dropped.
 #[derive(Clone)]
 pub struct Pool {
-    requests: mpsc::Sender<Request>,
-    shared: Arc<Shared>,
+    pub(crate) requests: mpsc::Sender<Request>,
+    pub(crate) shared: Arc<Shared>,
 }
 
 /// Error returned if the pool has ended.

@@ -60,6 +60,14 @@ pub struct MemberCounters {
     pub events_lost: Counter,
 }
 
+/// A function that works like [`Pool::start_with`].
+pub type StartPool = dyn Fn(
+        gossip::PoolSettings,
+        Option<gossip::Control>,
+        CancellationToken,
+    ) -> Result<(Pool, JoinHandle<EndReason>), StartError>
+    + Sync;
+
 /// Name of the internal event that a new leader sends to all agents.
 const NEW_LEADER: &str = "consul:new-leader";
 /// Maximum number of members in the pool. Further joins are rejected.
@@ -87,6 +95,7 @@ pub fn start(
     settings: &Settings,
     data_dir: Option<&Path>,
     keeper: Option<&Keeper>,
+    start_pool: &StartPool,
     stop: CancellationToken,
 ) -> Result<(Arc<Membership>, JoinHandle<EndReason>), String> {
     let mut settings = lan_settings(
@@ -101,7 +110,7 @@ pub fn start(
         let id = data_dir.and_then(stored_datacenter_id).map(|id| id.to_string());
         settings.node.tags.insert(gossip::DATACENTER_ID.into(), id.unwrap_or_default().into());
     }
-    let (pool, task) = Pool::start_with(settings, keeper.and_then(|keeper| keeper.control(Kind::Lan)), stop)
+    let (pool, task) = start_pool(settings, keeper.and_then(|keeper| keeper.control(Kind::Lan)), stop)
         .map_err(|error| explain_start_error(&error, "-bind, -serf-lan-bind or -serf-lan-port"))?;
     let membership = Membership {
         identity,

@@ -116,6 +116,8 @@ struct ReplicaData {
     registrations_index: Option<u64>,
     /// Instances of this agent that the published replica lacks.
     left_out: BTreeSet<Key>,
+    /// See [`Replica::discard_rows`].
+    discards_rows: bool,
 }
 
 /// How up to date the replica is.
@@ -204,6 +206,7 @@ impl Replica {
             has_own_changes: false,
             registrations_index: None,
             left_out: BTreeSet::new(),
+            discards_rows: false,
         };
         let state = ReplicaState {
             server: None,
@@ -229,6 +232,12 @@ impl Replica {
             interruption: Mutex::default(),
             saved: Arc::default(),
         }))
+    }
+
+    /// Makes the replica of a light host of `benches/fleet` keep only its position in the stream.
+    #[doc(hidden)]
+    pub fn discard_rows(&self) {
+        self.data().discards_rows = true;
     }
 
     /// Returns the published replica. It is empty until there is one.

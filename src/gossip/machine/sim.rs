@@ -8,6 +8,7 @@ use super::{Machine, PoolEvent};
 use crate::{
     member_table::{Entry, MemberTable},
     settings::JournalEntry,
+    wire::stream::{Reply, Row},
 };
 
 impl Machine {
@@ -35,6 +36,14 @@ impl Machine {
     pub(crate) fn renew_for_test(&mut self, generation: u64, now: Instant) {
         self.renew(generation, now);
         self.finish(now);
+    }
+
+    /// Returns the reply to a comparison of tables, as if this node had another table.
+    pub(crate) fn sync_reply_from(&mut self, table: &mut MemberTable, sender: &Row, sums: &[u8]) -> Reply {
+        std::mem::swap(&mut self.table, table);
+        let reply = self.sync_reply(sender, false, sums, self.started);
+        std::mem::swap(&mut self.table, table);
+        reply
     }
 
     pub(crate) fn is_admitted(&self) -> bool {

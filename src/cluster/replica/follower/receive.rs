@@ -155,6 +155,10 @@ impl Replica {
         parts: &[Bytes],
         token: Secret,
     ) -> Result<(), Fault> {
+        let (end, parts) = match self.data().discards_rows {
+            true => (&ReplicaEnd { digest: None, coordinates: Default::default(), ..end.clone() }, &[][..]),
+            false => (end, parts),
+        };
         // Only the task that receives changes replaces the received rows.
         let before = if is_complete { Catalog::default() } else { self.data().received.clone() };
         let mut merging =
