@@ -55,7 +55,8 @@ class Agent:
 
     def start(self) -> None:
         with self.log.open("ab") as log, system.uninterrupted():
-            command = [str(self.program), "agent", f"-config-file={self.config}"]
+            flag = "-config-dir" if self.config.is_dir() else "-config-file"
+            command = [str(self.program), "agent", f"{flag}={self.config}"]
             self.process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment()
             )

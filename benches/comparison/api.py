@@ -21,11 +21,12 @@ class Response:
 class Api:
     address: str
     token: str | None
+    timeout_secs: float = DEADLINE_SECS
 
     def send(self, method: str, path: str, body: bytes | None = None) -> Response:
         """Sends a request on a new connection. Every status except 200 is an error."""
         headers = {"X-Consul-Token": self.token} if self.token else {}
-        with closing(http.client.HTTPConnection(self.address, HTTP_PORT, timeout=DEADLINE_SECS)) as connection:
+        with closing(http.client.HTTPConnection(self.address, HTTP_PORT, timeout=self.timeout_secs)) as connection:
             connection.request(method, path, body, headers)
             response = connection.getresponse()
             content = response.read()
