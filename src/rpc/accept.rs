@@ -13,8 +13,10 @@ use tokio_util::either::Either;
 use super::{
     agent_tls::AgentTls,
     connect::{ACCEPTED, Stream, peer_certificate},
+    counters::Counters,
     enrollment::{NOT_ALLOWED, Sender},
     frame,
+    turns::Turns,
 };
 use lictor_io::net::{
     self,
@@ -26,6 +28,8 @@ use lictor_io::net::{
 pub struct Acceptor {
     /// `None` if this server never uses TLS.
     pub tls: Option<AgentTls>,
+    pub counters: Arc<Counters>,
+    pub turns: Turns,
     log: HandshakeLog,
 }
 
@@ -52,6 +56,8 @@ pub enum Permission {
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The fatal TLS alert "unrecognized name", which Consul sends without a certificate, too.
 const NO_CERTIFICATE: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 112];
+/// The fatal TLS alert "user canceled", with which a busy server asks a client to come back later.
+const LATER: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 90];
 
 impl Accepted {
     /// Returns whether the connection was accepted without TLS.
@@ -76,13 +82,25 @@ impl Permission {
 
 impl Acceptor {
     /// Waits for the first byte of a client, and performs the TLS handshake if the client wants one. Returns `None` if
-    /// the client does not complete this until `deadline`, or is rejected.
-    pub async fn accept(&self, stream: net::Stream, from: IpAddr, deadline: Instant) -> Option<Accepted> {
+    /// the client does not complete this until `deadline`, or is rejected. Only known servers need not wait for their turn.
+    pub async fn accept(
+        &self,
+        stream: net::Stream,
+        from: IpAddr,
+        is_server: bool,
+        deadline: Instant,
+    ) -> Option<Accepted> {
         let mut first = [0];
         if !matches!(timeout_at(deadline, stream.peek(&mut first)).await, Ok(Ok(1..))) {
             return None;
         }
         if first[0] == TLS_HANDSHAKE {
+            if !is_server && !self.turns.wait().await {
+                self.counters.postponed.add(1);
+                drop(timeout_at(deadline, send_alert(stream, LATER)).await);
+                return None;
+            }
+            self.counters.handshakes.add(1);
             // Boxed, so that connections without TLS need no memory for a handshake.
             return Box::pin(self.accept_tls(stream, from, deadline)).await;
         }
@@ -104,7 +122,7 @@ impl Acceptor {
                 let advice = "set ca_file, cert_file and key_file in tls.internal_rpc";
                 self.log.add("RPC", Some(from), &format!("this server has no certificate; {advice}"));
             }
-            drop(timeout_at(deadline, send_alert(stream)).await);
+            drop(timeout_at(deadline, send_alert(stream, NO_CERTIFICATE)).await);
             return None;
         };
         let handshake = TlsAcceptor::from(config).accept(stream).into_fallible();
@@ -164,9 +182,9 @@ impl Acceptor {
     }
 }
 
-/// Rejects a TLS connection, because this server has no certificate.
-async fn send_alert(mut stream: net::Stream) -> io::Result<()> {
-    stream.write_all(&NO_CERTIFICATE).await?;
+/// Rejects a TLS connection without a handshake.
+async fn send_alert(mut stream: net::Stream, alert: [u8; 7]) -> io::Result<()> {
+    stream.write_all(&alert).await?;
     wait_for_close(stream).await
 }
 

@@ -3,7 +3,10 @@
 
 mod http;
 mod replica;
+mod replica_dials;
 mod table;
+
+pub use replica_dials::ReplicaDials;
 
 use std::{
     collections::HashMap,
@@ -15,23 +18,23 @@ use std::{
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use hyper::http::uri::PathAndQuery;
-use hyper::{Uri, rt::Executor};
+use hyper::rt::Executor;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
-use tokio_stream::Stream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::{Request, Status, Streaming, client::Grpc};
+use tonic::Status;
 
 use super::{
     agent_tls::AgentTls,
     attribution::Attribution,
     call_error::CallError,
-    codec::{Encoded, MESSAGE_BYTES_MAX, decode, encode},
+    codec::{decode, encode},
     connect::Connector,
     connection::{ServerConnection, Tasks},
     counters::Counters,
+    dialer::Dialer,
     dispatch,
+    grpc_call::{ping, streaming, unary},
     message::{
         CoordinateRequest, Description, DnsRequest, DnsResponse, Empty, FollowRequest, FollowResponse,
         NodeRequest, Pending, ProposeRequest, ProposeResponse, Report, ServerIdentity, SignRequest,
@@ -89,7 +92,7 @@ pub struct Client {
 
 struct Shared {
     settings: Settings,
-    connector: Connector,
+    dialer: Arc<Dialer>,
     /// Why no server accepted the last call. `None` if one did.
     problem: ArcSwapOption<String>,
     /// Identity of this server, which each request contains.
@@ -97,8 +100,6 @@ struct Shared {
     /// See [`Client::expect_datacenter`].
     expected_datacenter: ArcSwapOption<uuid::Uuid>,
     servers: Mutex<Servers>,
-    /// See [`Client::expect_slow_servers`].
-    slow_until: Mutex<Option<Instant>>,
     connections: Mutex<HashMap<SocketAddr, Arc<ServerConnection>>>,
     tasks: Tasks,
     counters: Arc<Counters>,
@@ -118,10 +119,10 @@ enum Kind {
 const WRITE_GRACE_FACTOR: u32 = 3;
 /// Longest pause between two rounds of retries. Servers hold requests themselves while they wait for a leader.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Time limit for opening a connection while there are servers that were not tried yet.
+/// Time for which a call waits for a new connection while there are servers that were not tried yet.
 const EARLY_DIAL_WAIT: Duration = Duration::from_secs(1);
-/// Time for which a server may be silent while many agents start, before a call goes to the next one.
-const MASS_START_WAIT: Duration = Duration::from_secs(4);
+/// Time for which an overloaded server may be silent before a call goes to the next one.
+const OVERLOAD_WAIT: Duration = Duration::from_secs(4);
 /// Time limit for [`Client::describe`] and [`Client::follow`], and for each server in [`Client::replica`].
 const PEER_WAIT: Duration = Duration::from_secs(5);
 /// Maximum number of checks and services of one node.
@@ -137,12 +138,11 @@ impl Client {
         let problem = ArcSwapOption::empty();
         let shared = Shared {
             settings,
-            connector,
+            dialer: Arc::new(Dialer::new(connector)),
             problem,
             identity,
             expected_datacenter: ArcSwapOption::empty(),
             servers,
-            slow_until: Mutex::default(),
             connections,
             tasks,
             counters,
@@ -194,22 +194,22 @@ impl Client {
     /// added.
     pub fn update(&self, current: &[Address], members: usize) -> bool {
         let is_added = self.shared.servers().update(current, members);
-        // Writes on a removed connection still finish. Reads could wait for minutes if the server is frozen.
+        self.shared.dialer.redial().members = members;
         let servers = self.shared.servers();
-        for (_, removed) in self.shared.connections().extract_if(|address, _| !servers.contains(*address)) {
-            removed.abandon_reads();
-        }
+        self.shared
+            .connections()
+            .retain(|address, connection| connection.follow_list(servers.contains(*address)));
         is_added
     }
 
-    /// Lets calls wait longer for a silent server during the next `time`, because many agents start together.
+    /// Lets calls wait longer for a silent server during the next `time`. A postponed handshake has the same effect.
     pub fn expect_slow_servers(&self, time: Duration) {
-        *lock(&self.shared.slow_until) = Some(Instant::now() + time);
+        self.shared.dialer.redial().slow_until = Some(Instant::now() + time);
     }
 
     /// Returns how this client connects to servers.
     pub fn connector(&self) -> &Connector {
-        &self.shared.connector
+        &self.shared.dialer.connector
     }
 
     /// Returns why no server accepted the last call. `None` if one did.
@@ -483,7 +483,7 @@ impl Client {
         let (mut tried, mut last) = (Vec::new(), CallError::NoServers);
         // The pings to the servers that this round has left as silent.
         let mut awaited_pongs: Vec<CancellationToken> = Vec::new();
-        // Whether this round has missed a server that is restarting.
+        // Whether this round has missed a server that is restarting or overloaded.
         let mut expects_return = false;
         // When a stopping server has first ended this call. A blocking query may have waited for long before that.
         let mut interrupted: Option<Instant> = None;
@@ -508,9 +508,10 @@ impl Client {
             *current_server = Some(address);
             let left = time_limit.saturating_sub(now - started);
             let (dial_wait, check_wait) = self.waits(left, tried.len(), now);
-            let error = match connection.connected(self.connector(), dial_wait, &self.shared.tasks).await {
+            let error = match connection.connected(&self.shared.dialer, dial_wait, &self.shared.tasks).await {
                 Err(error) => {
                     expects_return |= self.awaits_restart && connection.is_expected_back();
+                    expects_return |= self.shared.dialer.redial().is_postponed(address, now);
                     error.into()
                 }
                 Ok(mut sender) => {
@@ -555,8 +556,8 @@ impl Client {
         let dial_wait = if shares > 2 { share.min(EARLY_DIAL_WAIT) } else { share };
         let check_wait = self.shared.settings.check_wait;
         // A call with little time, such as a DNS query, must still reach a second server.
-        if left > MASS_START_WAIT && Some(now) < *lock(&self.shared.slow_until) {
-            return (dial_wait.max(MASS_START_WAIT), check_wait.max(MASS_START_WAIT / 2));
+        if left > OVERLOAD_WAIT && self.shared.dialer.redial().is_overloaded(now) {
+            return (dial_wait.max(OVERLOAD_WAIT), check_wait.max(OVERLOAD_WAIT / 2));
         }
         (dial_wait, check_wait)
     }
@@ -664,32 +665,6 @@ fn pause_after(round: u32, last: Duration, leader_wait: Duration) -> Duration {
 
 fn no_response() -> CallError {
     CallError::Broken("the server does not respond".into())
-}
-
-/// Completes when the server has responded, even if it does not know this method. Returns whether the call succeeded.
-async fn ping(sender: Sender) -> bool {
-    let Ok(request) = encode(&Empty {}) else { return false };
-    unary(sender, dispatch::PING, request).await.is_ok()
-}
-
-fn grpc(sender: Sender) -> Grpc<Sender> {
-    Grpc::with_origin(sender, Uri::from_static("http://lictor"))
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-async fn unary(sender: Sender, path: &'static str, request: Bytes) -> Result<Bytes, Status> {
-    let (mut grpc, path) = (grpc(sender), PathAndQuery::from_static(path));
-    Ok(grpc.unary(Request::new(request), path, Encoded).await?.into_inner())
-}
-
-async fn streaming(
-    sender: Sender,
-    path: &'static str,
-    request: impl Stream<Item = Bytes> + Send + 'static,
-) -> Result<Streaming<Bytes>, Status> {
-    let (mut grpc, path) = (grpc(sender), PathAndQuery::from_static(path));
-    Ok(grpc.streaming(Request::new(request), path, Encoded).await?.into_inner())
 }
 
 async fn rows(sender: Sender, request: NodeRequest) -> Result<(Option<Rows>, u32), Status> {

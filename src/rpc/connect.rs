@@ -62,6 +62,8 @@ pub enum ConnectError {
     /// One side does not trust the certificate authority of the other.
     #[error("{0}")]
     Untrusted(String),
+    #[error("the server {0} is overloaded, and has postponed the connection")]
+    Overloaded(SocketAddr),
 }
 
 /// A server sends this byte when it has accepted a TLS connection. Otherwise the client would not know whether the
@@ -74,17 +76,32 @@ impl Connector {
     /// # Errors
     /// Fails also if one side rejects the certificate of the other.
     pub async fn connect(&self, server: SocketAddr) -> Result<Stream, ConnectError> {
+        self.handshake(self.open(server).await?, server).await
+    }
+
+    /// Opens the TCP connection, once this agent has its certificate.
+    pub(super) async fn open(&self, server: SocketAddr) -> Result<net::Stream, ConnectError> {
         if let Some(tls) = &self.tls {
             tls.wait_for_certificate().await.map_err(ConnectError::Tls)?;
         }
-        self.connect_with(server, self.tls.as_ref().and_then(AgentTls::outgoing), false).await
+        Ok(net::Stream::connect_from(self.local_address, server).await?)
+    }
+
+    /// Starts TLS on a new connection, if this agent uses it.
+    pub(super) async fn handshake(
+        &self,
+        stream: net::Stream,
+        server: SocketAddr,
+    ) -> Result<Stream, ConnectError> {
+        self.secure(stream, server, self.tls.as_ref().and_then(AgentTls::outgoing), false).await
     }
 
     /// Connects with TLS, but without a certificate of this agent.
     pub(super) async fn connect_anonymously(&self, server: SocketAddr) -> Result<Stream, ConnectError> {
         let config = self.tls.as_ref().and_then(AgentTls::anonymous);
         let config = config.ok_or_else(|| ConnectError::Tls("tls.internal_rpc has no ca_file".into()))?;
-        self.connect_with(server, Some(config), true).await
+        let stream = net::Stream::connect_from(self.local_address, server).await?;
+        self.secure(stream, server, Some(config), true).await
     }
 
     /// Starts TLS like [`Connector::connect_anonymously`], and also accepts the servers with these keys.
@@ -97,16 +114,6 @@ impl Connector {
         let config = self.tls.as_ref().and_then(|tls| tls.for_known_servers(keys));
         let config = config.ok_or_else(|| ConnectError::Tls("tls.internal_rpc has no ca_file".into()))?;
         self.secure(stream, server, Some(config), true).await
-    }
-
-    async fn connect_with(
-        &self,
-        server: SocketAddr,
-        config: Option<Arc<ClientConfig>>,
-        is_anonymous: bool,
-    ) -> Result<Stream, ConnectError> {
-        let stream = net::Stream::connect_from(self.local_address, server).await?;
-        self.secure(stream, server, config, is_anonymous).await
     }
 
     async fn secure(
@@ -153,6 +160,7 @@ impl Connector {
                     Some(Error::AlertReceived(AlertDescription::UnrecognisedName)) if tls.is_invited() => {
                         ConnectError::Tcp(io::Error::other(text))
                     }
+                    Some(Error::AlertReceived(AlertDescription::UserCanceled)) => ConnectError::Overloaded(server),
                     _ => ConnectError::Tls(text),
                 }
             }
@@ -260,6 +268,7 @@ fn describe(error: &io::Error) -> String {
         ) => {
             "tls: the server does not accept TLS; set ca_file, cert_file and key_file in tls.internal_rpc there".into()
         }
+        Some(Error::AlertReceived(AlertDescription::UserCanceled)) => "the server is overloaded; try again later".into(),
         _ => format!("tls: {}", explain(error)),
     }
 }

@@ -3,10 +3,11 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use futures_util::FutureExt;
 use h2::{Ping, PingPong};
 use hyper::rt::Executor;
 use tokio::{
-    sync::{Mutex, watch},
+    sync::{Mutex, oneshot, watch},
     time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -14,11 +15,13 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     connect::{ConnectError, Connector, removal},
     connection_task::run_after_callers,
+    dialer::Dialer,
+    grpc_call,
     joined_frames::JoinedFrames,
     round_trip::RoundTrip,
     sender::Sender,
 };
-use lictor_io::{mutex::lock, task::SpawnBoxed};
+use lictor_io::{mutex::lock, net, task::SpawnBoxed};
 
 pub struct ServerConnection {
     address: SocketAddr,
@@ -30,11 +33,15 @@ pub struct ServerConnection {
     failed_checks: watch::Sender<u64>,
     /// When a call has found that the server has announced its stop. `None` once it accepts a connection again.
     stop_noticed: std::sync::Mutex<Option<Instant>>,
+    /// Since when the list of servers lacks this one.
+    unlisted_since: std::sync::Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
 struct State {
     sender: Option<Sender>,
+    /// The result of the handshake that is in progress. It continues even if no call waits for it.
+    handshake: Option<oneshot::Receiver<Result<Sender, ConnectError>>>,
     /// Time and error of the last failed dial.
     failed: Option<(Instant, DialError)>,
 }
@@ -44,7 +51,9 @@ struct State {
 #[error("rpc error getting client: failed to get conn: {0}")]
 pub struct DialError(String);
 
-/// Time limit for opening a connection.
+/// Time for which the connection to a server stays open although gossip misses that server, which may only be slow.
+const UNLISTED_TIME: Duration = Duration::from_secs(60);
+/// Longest time for which a call waits for a new connection.
 const DIAL_WAIT: Duration = Duration::from_secs(5);
 /// Time for which a server is expected back after it has announced its stop. After it, calls fail without waiting.
 const RETURN_WAIT: Duration = Duration::from_secs(15);
@@ -73,6 +82,7 @@ impl ServerConnection {
             round_trip: Arc::default(),
             failed_checks: watch::Sender::new(0),
             stop_noticed: Default::default(),
+            unlisted_since: Default::default(),
         }
     }
 
@@ -110,6 +120,18 @@ impl ServerConnection {
         self.failed_checks.send_modify(|count| *count += 1);
     }
 
+    /// Records whether the list of servers has this one, and returns whether to keep the connection.
+    pub fn follow_list(&self, is_listed: bool) -> bool {
+        let mut since = lock(&self.unlisted_since);
+        if is_listed {
+            *since = None;
+            return true;
+        }
+        // Writes still finish. Reads could wait for minutes if the server is frozen.
+        self.abandon_reads();
+        since.get_or_insert_with(Instant::now).elapsed() < UNLISTED_TIME
+    }
+
     /// Returns a receiver that is notified whenever the server does not respond to a check.
     pub fn failed_checks(&self) -> watch::Receiver<u64> {
         self.failed_checks.subscribe()
@@ -124,14 +146,20 @@ impl ServerConnection {
     /// same error, so that they do not dial one after another.
     pub async fn connected(
         &self,
-        connector: &Connector,
+        dialer: &Arc<Dialer>,
         wait: Duration,
         tasks: &Tasks,
     ) -> Result<Sender, DialError> {
+        let connector = &dialer.connector;
         let started = Instant::now();
         let deadline = started + wait.min(DIAL_WAIT);
         let timed_out = || self.dial_error(connector, &ConnectError::Tcp(io::ErrorKind::TimedOut.into()));
         let mut state = timeout_at(deadline, self.state.lock()).await.map_err(|_| timed_out())?;
+        // This handshake has ended while no call waited, so its error would be outdated.
+        if let Some(result) = state.handshake.as_mut().and_then(FutureExt::now_or_never) {
+            state.handshake = None;
+            state.sender = result.ok().and_then(Result::ok);
+        }
         if let Some(sender) = &mut state.sender
             && !sender.is_closed()
         {
@@ -143,7 +171,7 @@ impl ServerConnection {
         if let Some((_, error)) = state.failed.as_ref().filter(|(at, _)| *at >= started) {
             return Err(error.clone());
         }
-        let dialed = match timeout_at(deadline, self.dial(connector, tasks)).await {
+        let dialed = match timeout_at(deadline, self.dial(&mut state, dialer, tasks)).await {
             Ok(Err(error @ (ConnectError::Tls(_) | ConnectError::Untrusted(_)))) => {
                 lock(&self.stop_noticed).take_if(|noticed| started >= *noticed + CLOSE_TIME);
                 Err(self.dial_error(connector, &error))
@@ -164,12 +192,84 @@ impl ServerConnection {
         }
     }
 
-    async fn dial(&self, connector: &Connector, tasks: &Tasks) -> Result<Sender, ConnectError> {
-        let started = Instant::now();
-        let stream = connector.connect(self.address).await?;
+    /// Opens the connection, or continues to wait for the handshake that an earlier call has begun.
+    async fn dial(
+        &self,
+        state: &mut State,
+        dialer: &Arc<Dialer>,
+        tasks: &Tasks,
+    ) -> Result<Sender, ConnectError> {
+        let caller_left = CancellationToken::new();
+        let _caller_waits = caller_left.clone().drop_guard();
+        let handshake = match &mut state.handshake {
+            Some(handshake) => handshake,
+            none => {
+                let handshake = Handshake {
+                    address: self.address,
+                    started: Instant::now(),
+                    dialer: dialer.clone(),
+                    round_trip: self.round_trip.clone(),
+                    tasks: tasks.clone(),
+                };
+                let stream = dialer.open(self.address).await?;
+                none.insert(handshake.start(stream, caller_left))
+            }
+        };
+        let result = handshake.await;
+        state.handshake = None;
+        result.map_err(|_| io::Error::other("this agent stops"))?
+    }
+
+    /// Returns the text of Go's error, because operators search for it.
+    fn dial_error(&self, connector: &Connector, error: &ConnectError) -> DialError {
+        let error = match error {
+            ConnectError::Tls(reason) | ConnectError::Untrusted(reason) => return DialError(reason.clone()),
+            ConnectError::Overloaded(_) => return DialError(error.to_string()),
+            ConnectError::Tcp(error) => error,
+        };
+        let reason = match error.kind() {
+            io::ErrorKind::TimedOut => "i/o timeout".into(),
+            io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),
+            io::ErrorKind::HostUnreachable => "connect: no route to host".into(),
+            io::ErrorKind::NetworkUnreachable => "connect: network is unreachable".into(),
+            _ => error.to_string(),
+        };
+        DialError(format!("dial tcp {}:0->{}: {reason}", connector.local_address, self.address))
+    }
+}
+
+/// What the task of a handshake needs.
+struct Handshake {
+    address: SocketAddr,
+    started: Instant,
+    dialer: Arc<Dialer>,
+    round_trip: Arc<std::sync::Mutex<RoundTrip>>,
+    tasks: Tasks,
+}
+
+impl Handshake {
+    fn start(
+        self,
+        stream: net::Stream,
+        caller_left: CancellationToken,
+    ) -> oneshot::Receiver<Result<Sender, ConnectError>> {
+        let (report, result) = oneshot::channel();
+        self.tasks.clone().execute(async move {
+            let result = self.run(stream).await;
+            // The server closes a connection that gets no request.
+            if let Some(sender) = result.as_ref().ok().filter(|_| caller_left.is_cancelled()) {
+                self.tasks.execute(grpc_call::ping(sender.clone()));
+            }
+            let _server_is_gone = report.send(result);
+        });
+        result
+    }
+
+    async fn run(&self, stream: net::Stream) -> Result<Sender, ConnectError> {
+        let stream = self.dialer.handshake(stream, self.address).await?;
         // TCP and TLS need one round trip each.
-        lock(&self.round_trip).record(started.elapsed() / 2);
-        let removed = removal(connector.tls.as_ref(), &stream);
+        lock(&self.round_trip).record(self.started.elapsed() / 2);
+        let removed = removal(self.dialer.connector.tls.as_ref(), &stream);
         let mut http = h2::client::Builder::new();
         http.initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -182,7 +282,7 @@ impl ServerConnection {
             http.handshake(JoinedFrames::new(stream)).await.map_err(io::Error::other)?;
         let pings = connection.ping_pong();
         let round_trip = self.round_trip.clone();
-        tasks.execute(async move {
+        self.tasks.execute(async move {
             // Pending calls receive the error themselves.
             tokio::select! {
                 biased;
@@ -192,22 +292,6 @@ impl ServerConnection {
             }
         });
         Ok(Sender::new(sender, self.address))
-    }
-
-    /// Returns the text of Go's error, because operators search for it.
-    fn dial_error(&self, connector: &Connector, error: &ConnectError) -> DialError {
-        let error = match error {
-            ConnectError::Tls(reason) | ConnectError::Untrusted(reason) => return DialError(reason.clone()),
-            ConnectError::Tcp(error) => error,
-        };
-        let reason = match error.kind() {
-            io::ErrorKind::TimedOut => "i/o timeout".into(),
-            io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),
-            io::ErrorKind::HostUnreachable => "connect: no route to host".into(),
-            io::ErrorKind::NetworkUnreachable => "connect: network is unreachable".into(),
-            _ => error.to_string(),
-        };
-        DialError(format!("dial tcp {}:0->{}: {reason}", connector.local_address, self.address))
     }
 }
 

@@ -14,6 +14,12 @@ pub struct Counters {
     pub accepted: Counter,
     /// Connections that were rejected because of a limit.
     pub turned_away: Counter,
+    /// TLS handshakes that were begun.
+    #[doc(hidden)]
+    pub handshakes: Counter,
+    /// TLS handshakes that were not begun, because the server was too busy.
+    #[doc(hidden)]
+    pub postponed: Counter,
     /// Requests that were received.
     pub requests: Counter,
     /// Received requests that failed.
@@ -34,6 +40,23 @@ impl Counters {
                 "lictor.client.shared_reads",
                 "Reads that shared the RPC request of an identical one.",
                 self.shared_reads.get(),
+            ),
+        ]
+    }
+
+    /// Returns the metrics of the TLS handshakes of a server.
+    #[doc(hidden)]
+    pub fn handshake_metrics(&self) -> [Metric; 2] {
+        [
+            Metric::count(
+                "lictor.rpc.handshakes",
+                "TLS handshakes of other agents that this server has begun.",
+                self.handshakes.get(),
+            ),
+            Metric::count(
+                "lictor.rpc.postponed",
+                "TLS handshakes that this server has postponed, because it was too busy.",
+                self.postponed.get(),
             ),
         ]
     }

@@ -129,7 +129,7 @@ pub async fn read_next(
 }
 
 /// Waits until the buffer has the header of a frame. Returns `false` if the connection was closed instead.
-async fn read_header(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> io::Result<bool> {
+pub async fn read_header(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> io::Result<bool> {
     if buffer.is_empty() {
         buffer.reserve(BUFFER_BYTES);
         if stream.read_buf(buffer).await? == 0 {

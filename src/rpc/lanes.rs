@@ -166,6 +166,7 @@ async fn dial(connector: Connector, to: SocketAddr) -> Result<Stream, LaneError>
     let timed_out = || Err(io::Error::from(io::ErrorKind::TimedOut).into());
     timeout(DIAL_WAIT, dial).await.unwrap_or_else(|_| timed_out()).map_err(|error| match error {
         ConnectError::Tls(reason) | ConnectError::Untrusted(reason) => LaneError::Denied(reason),
+        ConnectError::Overloaded(_) => LaneError::Unreachable(error.to_string()),
         ConnectError::Tcp(error) => match error.kind() {
             io::ErrorKind::ConnectionRefused => LaneError::Refused,
             // The process has ended during the TLS handshake.

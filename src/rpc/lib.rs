@@ -9,7 +9,7 @@
 //! ```
 //!
 //! `connect` opens all of these connections, and `accept` decides what their callers may do. `leader_route` decides
-//! when a client agent calls the leader directly.
+//! when a client agent calls the leader directly. `redial` and `turns` keep the handshakes of many agents from overloading a server.
 //!
 //! Messages change only by new fields. Receivers skip unknown fields and use defaults for missing ones. Any other
 //! change needs a new method.
@@ -28,12 +28,14 @@ mod connect;
 mod connection;
 mod connection_task;
 mod counters;
+mod dialer;
 mod dispatch;
 mod enrollment;
 mod error_kind;
 mod frame;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
+mod grpc_call;
 mod host;
 mod host_secrets;
 mod joined_frames;
@@ -44,6 +46,7 @@ mod message;
 mod probe;
 mod problem;
 mod raft_connection;
+mod redial;
 mod replica;
 mod replica_connection;
 mod round_trip;
@@ -52,12 +55,13 @@ mod sender;
 mod servers;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod write_event;
 
 pub use agent_tls::{ANY_SERVER, AgentTls};
 pub use ask::{Unanswered, Wait, ask_all, ask_any};
 pub use attribution::{Accessor, Attribution, RequestId};
-pub use call::{Client, Settings};
+pub use call::{Client, ReplicaDials, Settings};
 pub use call_error::CallError;
 pub use codec::Encoded;
 pub use connect::{ConnectError, Connector};

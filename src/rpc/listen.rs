@@ -42,8 +42,7 @@ use lictor_io::{
 pub struct Server {
     listener: net::BoundListener,
     address: SocketAddr,
-    acceptor: Acceptor,
-    counters: Arc<Counters>,
+    pub(crate) acceptor: Acceptor,
 }
 
 /// Limits for connections from other agents.
@@ -94,7 +93,7 @@ impl Server {
         let bound = net::BoundListener::bind(address, false)
             .and_then(|listener| Ok((listener.local_addr()?, listener)));
         let (own, listener) = bound.map_err(|source| BindError { address, source })?;
-        Ok(Server { listener, address: own, acceptor: Acceptor::default(), counters: Arc::default() })
+        Ok(Server { listener, address: own, acceptor: Acceptor::default() })
     }
 
     /// Also accepts connections with TLS. Those without are rejected if `verify_incoming` is set.
@@ -109,7 +108,7 @@ impl Server {
     }
 
     pub fn counters(&self) -> &Arc<Counters> {
-        &self.counters
+        &self.acceptor.counters
     }
 
     /// Accepts connections until `shutdown` is cancelled. Requests then have five seconds to finish.
@@ -151,14 +150,14 @@ impl Server {
                 is_server.then(|| server_limiter.acquire(Some(from.ip()), SERVER_LIMITS).ok()).flatten();
             let permit = reserved.or_else(|| limiter.acquire(Some(from.ip()), client_limits).ok());
             let Some(permit) = permit else {
-                self.counters.turned_away.add(1);
+                acceptor.counters.turned_away.add(1);
                 return None;
             };
-            self.counters.accepted.add(1);
+            acceptor.counters.accepted.add(1);
             let connection = Connection {
                 acceptor: acceptor.clone(),
                 handler: handler.for_peer(from.ip().to_canonical()).unwrap_or_else(|| handler.clone()),
-                counters: self.counters.clone(),
+                counters: acceptor.counters.clone(),
                 tasks: tasks.clone(),
                 handshake_wait: limits.handshake_wait,
                 shutdown: shutdown.clone(),
@@ -169,7 +168,7 @@ impl Server {
             let executor = if is_server { connection.reserved.clone() } else { workers.clone() };
             stream.move_to(&executor).ok()?;
             Some(async move {
-                let _has_stopped = executor.run(connection.serve(stream, from.ip())).await;
+                let _has_stopped = executor.run(connection.serve(stream, from.ip(), is_server)).await;
             })
         };
         net::serve(listener, &shutdown, handle).await;
@@ -208,12 +207,13 @@ struct Connection {
 
 impl Connection {
     /// Serves the connection until the client closes it, this server stops, or no request arrives in `handshake_wait`.
-    async fn serve(mut self, stream: net::Stream, from: IpAddr) {
+    async fn serve(mut self, stream: net::Stream, from: IpAddr, is_server: bool) {
         if stream.set_nodelay().is_err() {
             return; // the client has closed the connection
         }
         let (deadline, shutdown) = (Instant::now() + self.handshake_wait, self.shutdown.clone());
-        let accepted = shutdown.run_until_cancelled(self.acceptor.accept(stream, from, deadline)).await;
+        let accepted =
+            shutdown.run_until_cancelled(self.acceptor.accept(stream, from, is_server, deadline)).await;
         let Some(Some(accepted)) = accepted else { return };
         let tls = self.acceptor.tls.clone().filter(|_| accepted.is_plain());
         let removed = removal(self.acceptor.tls.as_ref(), &accepted.stream);

@@ -40,16 +40,21 @@ impl ReplicaStream {
         server: SocketAddr,
         request: &ReplicaRequest,
     ) -> Result<ReplicaStream, CallError> {
-        let connect = async {
-            let mut connection = connector.connect(server).await?;
+        let connection = connector.connect(server).await.map_err(|error| not_connected(server, error))?;
+        ReplicaStream::request(connection, server, request).await
+    }
+
+    /// Sends the request over a new connection, and waits until the server accepts it.
+    pub(super) async fn request(
+        mut connection: Stream,
+        server: SocketAddr,
+        request: &ReplicaRequest,
+    ) -> Result<ReplicaStream, CallError> {
+        let send = async {
             connection.write_all(&OPENING).await?;
-            frame::write(&mut connection, frame::REQUEST, encode(request)?).await?;
-            Ok(connection)
+            frame::write(&mut connection, frame::REQUEST, encode(request)?).await
         };
-        let connection = connect.await.map_err(|error| match error {
-            ConnectError::Tls(reason) | ConnectError::Untrusted(reason) => CallError::Denied(reason),
-            ConnectError::Tcp(error) => CallError::Broken(format!("{server}: {error}")),
-        })?;
+        send.await.map_err(|error| not_connected(server, error.into()))?;
         let mut stream = ReplicaStream { connection, buffer: BytesMut::new(), server, datacenter_id: None };
         // The first part has no rows.
         stream.datacenter_id = stream.next().await?.datacenter_id;
@@ -64,6 +69,19 @@ impl ReplicaStream {
     /// Returns the ID of the server's own datacenter. `None` if it has sent none.
     pub fn datacenter_id(&self) -> Option<Uuid> {
         self.datacenter_id
+    }
+
+    /// Waits until the next part begins to arrive. This may be cancelled.
+    ///
+    /// # Errors
+    /// If the connection has ended.
+    #[doc(hidden)]
+    pub async fn ready(&mut self) -> Result<(), CallError> {
+        match frame::read_header(&mut self.connection, &mut self.buffer).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(closed()),
+            Err(error) => Err(CallError::Broken(error.to_string())),
+        }
     }
 
     /// Waits for the next part. If this is cancelled, the stream cannot be used any more.
@@ -86,7 +104,7 @@ impl ReplicaStream {
             Some(Frame { content, .. }) => {
                 Err(CallError::Refused(String::from_utf8_lossy(&content).into_owned()))
             }
-            None => Err(CallError::Broken("the server has closed the connection".into())),
+            None => Err(closed()),
         }
     }
 }
@@ -135,6 +153,18 @@ pub async fn serve(
         let Some(part) = part else { return Ok(()) };
         frame::write(&mut stream, frame::RESPONSE, encode(&part)?).await?;
     }
+}
+
+pub(super) fn not_connected(server: SocketAddr, error: ConnectError) -> CallError {
+    match error {
+        ConnectError::Tls(reason) | ConnectError::Untrusted(reason) => CallError::Denied(reason),
+        ConnectError::Overloaded(_) => CallError::Broken(error.to_string()),
+        ConnectError::Tcp(error) => CallError::Broken(format!("{server}: {error}")),
+    }
+}
+
+fn closed() -> CallError {
+    CallError::Broken("the server has closed the connection".into())
 }
 
 fn encode(message: &impl Serialize) -> io::Result<Bytes> {

@@ -34,6 +34,8 @@ pub struct Servers {
     shuffle_at: Option<Instant>,
     random: fastrand::Rng,
     pub leader_route: LeaderRoute,
+    /// The servers that announce by gossip that they have no leader.
+    pub leaderless: Vec<SocketAddr>,
 }
 
 /// Shortest time between two shuffles. Up to half of it is added at random.
@@ -60,6 +62,7 @@ impl Servers {
             shuffle_at: None,
             random,
             leader_route,
+            leaderless: Vec::new(),
         }
     }
 

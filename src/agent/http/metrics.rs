@@ -32,6 +32,7 @@ impl Shared {
         metrics.extend(counters.http.metrics(read));
         metrics.extend(counters.checks.metrics(read));
         metrics.extend(counters.rpc_server.iter().flat_map(|counters| counters.server_metrics()));
+        metrics.extend(counters.rpc_server.iter().flat_map(|counters| counters.handshake_metrics()));
         metrics.extend(self.settings.backups.metrics());
         metrics.extend(certificates::metrics(&self.tls));
         metrics.extend(certificates::https_metric(&self.tls));

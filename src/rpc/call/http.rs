@@ -86,7 +86,7 @@ impl Client {
         let Some(leader) = to_probe else { return };
         let (shared, connection) = (self.shared.clone(), self.shared.connection(leader));
         self.run_in_background(async move {
-            if let Ok(sender) = connection.connected(&shared.connector, PROBE_INTERVAL, &shared.tasks).await
+            if let Ok(sender) = connection.connected(&shared.dialer, PROBE_INTERVAL, &shared.tasks).await
                 && tokio::time::timeout(PROBE_INTERVAL, ping(sender)).await == Ok(true)
             {
                 shared.servers().leader_route.reached(leader, Instant::now().into_std());

@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use hyper::rt::Executor;
 use tokio::time::{sleep, timeout};
 
-use super::{Client, PEER_WAIT};
+use super::{Client, PEER_WAIT, ReplicaDials};
 use crate::{call_error::CallError, replica::ReplicaRequest, replica_connection::ReplicaStream};
 use lictor_catalog::Text;
 
@@ -27,34 +27,7 @@ impl Client {
         request: ReplicaRequest,
         avoided: &'a [SocketAddr],
     ) -> BoxFuture<'a, Result<ReplicaStream, CallError>> {
-        Box::pin(async move {
-            self.shared.counters.calls.add(1);
-            let (mut tried, mut last) = (avoided.to_vec(), CallError::NoServers);
-            let mut avoided =
-                avoided.iter().copied().filter(|server| self.shared.servers().contains(*server));
-            while let Some(server) = self.server_except(&tried).or_else(|| avoided.next()) {
-                let open = ReplicaStream::open(self.connector(), server, &request);
-                let opened = timeout(PEER_WAIT, open).await.unwrap_or(Err(CallError::TimedOut));
-                let expected = self.shared.expected_datacenter.load().as_deref().copied();
-                match opened {
-                    Ok(stream) if stream.datacenter_id().zip(expected).is_some_and(|(id, own)| id != own) => {
-                        last = CallError::Refused(format!("the server {server} has another datacenter ID"));
-                    }
-                    Ok(stream) => {
-                        self.shared.report(None);
-                        return Ok(stream);
-                    }
-                    // If a server has rejected the token, report that, even if other servers cannot be reached.
-                    Err(_) if matches!(last, CallError::Forbidden(_)) => {}
-                    Err(error) => last = error,
-                }
-                self.server_failed(server);
-                tried.push(server);
-            }
-            self.shared.counters.failed.add(1);
-            self.shared.report(Some(&last));
-            Err(last)
-        })
+        Box::pin(async move { ReplicaDials::default().ask_each(self, request, avoided).await })
     }
 
     /// Asks all servers to create a replica of another datacenter, in the background. A server that refuses, because it

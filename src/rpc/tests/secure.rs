@@ -401,3 +401,45 @@ async fn new_connections_use_reloaded_certificates() {
     assert_eq!(client.problem(), None);
     running.stop().await;
 }
+
+#[tokio::test]
+async fn overloaded_server_postpones_a_handshake_and_gets_no_other_for_a_while() {
+    let authority = Authority::new();
+    let mut server =
+        Server::bind((HERE, 0).into()).unwrap().with_tls(agent_tls(incoming(authority.identity(SERVER))));
+    server.acceptor.turns = crate::turns::Turns::none();
+    let running = Running::start_server(server, &Memory::new(), Limits::default());
+    let client = client_with_tls(&[], Some(agent_tls(check_name(authority.identity(CLIENT)))));
+    client.update(&[Address { name: "oak".into(), address: running.address }], 60_000);
+    let errors = [
+        client.replica(ReplicaRequest::default()).await.err(),
+        client.replica(ReplicaRequest::default()).await.err(),
+        client.describe(running.address).await.err(),
+    ];
+    for error in errors.map(Option::unwrap) {
+        assert!(error.to_string().contains("is overloaded"), "{error}");
+    }
+    assert_eq!((running.counters.postponed.get(), running.counters.handshakes.get()), (1, 0));
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn slow_handshake_outlives_its_calls_and_a_false_failure_of_its_server() {
+    let authority = Authority::new();
+    let frozen =
+        Server::bind((HERE, 0).into()).unwrap().with_tls(agent_tls(incoming(authority.identity(SERVER))));
+    let servers = [Address { name: "oak".into(), address: frozen.address() }];
+    let client =
+        client_with_tls(&[frozen.address()], Some(agent_tls(check_name(authority.identity(CLIENT)))));
+    let query = DnsRequest { packet: "q".into(), ..DnsRequest::default() };
+    for _ in 0..2 {
+        assert!(client.dns(&query, Duration::from_secs(1)).await.is_err());
+    }
+    client.update(&[], 2);
+    let running = Running::start_server(frozen, &Memory::new(), Limits::default());
+    wait_until("the request that keeps the connection open", || running.counters.requests.get() == 1).await;
+    client.update(&servers, 2);
+    client.dns(&query, DEADLINE).await.unwrap();
+    assert_eq!(running.counters.accepted.get(), 1);
+    running.stop().await;
+}
