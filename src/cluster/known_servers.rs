@@ -14,7 +14,6 @@ use uuid::Uuid;
 
 use super::{
     clock::now,
-    mass_start,
     server_choice::{Affiliation, ServerChoice, announced_id, is_foreign},
     server_member::server_members,
     state::Cluster,
@@ -22,7 +21,7 @@ use super::{
 };
 use lictor_catalog::{Subscribe, Text};
 use lictor_gossip::{Member, Members, Presence, Status};
-use lictor_io::{atomic_file, clock::since_1970, task::spawn_blocking};
+use lictor_io::{atomic_file, task::spawn_blocking};
 use lictor_rpc::{Address, ServerIdentity};
 
 /// The datacenter to which this agent belongs.
@@ -94,9 +93,9 @@ pub async fn follow_servers(cluster: Arc<Cluster>) {
         StoredServers::new(saved.fleet.clone().filter(|_| stores_servers && saved.id.is_some()), now());
     loop {
         let all = members.borrow_and_update().clone();
-        let generations = all.values().map(|member| member.generation);
-        cluster.rpc.expect_slow_servers(mass_start::time_left(generations, since_1970()));
         let known = cluster.server_view.get();
+        let leaderless = known.values().filter(|server| server.announces_no_leader());
+        cluster.rpc.set_leaderless(leaderless.filter_map(|server| server.rpc_address()).collect());
         let mut next_update = None;
         if let Some(server) = cluster.server() {
             choice.affiliation = Affiliation { id: server.raft().datacenter_id(), foreign_id: None };

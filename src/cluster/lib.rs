@@ -31,7 +31,6 @@ pub mod join;
 mod known_servers;
 mod leader;
 pub mod local;
-mod mass_start;
 mod mesh;
 mod mesh_settings;
 mod open;

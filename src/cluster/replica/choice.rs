@@ -12,10 +12,17 @@ use lictor_rpc::Client;
 pub struct Search {
     /// The servers that the replica has left, the earliest first.
     pub tried: Vec<SocketAddr>,
+    /// Number of connections in this search.
+    moves: u32,
+    /// Least time with this server if all others were tried. It grows with the datacenter.
+    pause: Duration,
+    /// Time until which this server may recover before the replica leaves it.
+    patient_until: Option<Instant>,
 }
 
-/// Time with each server if all of them pass on an outdated replica. Another datacenter may be unreachable for days.
-const INDIRECT_PAUSE: Duration = Duration::from_secs(30);
+/// Time with each server if another one is unlikely to help: all announce that they have no leader, or pass on an outdated
+/// replica. Another datacenter may be unreachable for days.
+const LONG_PAUSE: Duration = Duration::from_secs(30);
 
 /// The server that a replica follows, after one of its batches.
 #[derive(Clone, Copy)]
@@ -39,6 +46,9 @@ impl Search {
 
     /// Records the servers that were asked before this one, and have not accepted the request.
     pub fn connected(&mut self, server: SocketAddr, servers: &Client) {
+        self.pause = servers.retry_pause(self.moves);
+        self.moves = self.moves.saturating_add(1);
+        self.patient_until = None;
         while self.tried.contains(&server)
             && let Some(refusing) = servers.server_except(&self.tried)
         {
@@ -46,20 +56,39 @@ impl Search {
         }
     }
 
+    /// Records that a silent server sends again. It gets time to find its leader, and to refute its failure in gossip.
+    pub fn resumed(&mut self, servers: &Client, now: Instant) {
+        self.patient_until.get_or_insert(now + REPLICA_LAG_MAX + servers.spread());
+    }
+
     /// Returns whether the replica must connect to another server.
     pub fn must_leave(&mut self, followed: Followed, servers: &Client, now: Instant) -> bool {
         let Followed { server, since, preferred, is_lagging, is_direct } = followed;
         if !is_lagging {
             self.tried.clear();
+            self.moves = 0;
+            if !servers.has_server(server) {
+                return Some(now) >= self.patient_until;
+            }
+            self.patient_until = None;
             // The table prefers another server from time to time, to distribute the load.
             let has_changed = |other| other != server && Some(other) != preferred;
-            return !servers.has_server(server) || servers.preferred_server().is_some_and(has_changed);
+            return servers.preferred_server().is_some_and(has_changed);
         }
-        self.leave(server, servers);
-        // If all servers lag, there is probably no leader. The pause limits the connections of thousands of agents.
-        let is_pause_over = now - since >= if is_direct { REPLICA_LAG_MAX } else { INDIRECT_PAUSE };
+        let mut lagging = if is_direct { servers.leaderless() } else { Vec::new() };
+        lagging.push(server);
+        lagging.iter().for_each(|other| self.leave(*other, servers));
+        let patient_until = *self.patient_until.get_or_insert(now + servers.spread());
+        if now < patient_until {
+            return false;
+        }
+        let may_help = is_direct && servers.server_except(&lagging).is_some();
+        let next_move = match may_help {
+            true => since + self.pause.max(REPLICA_LAG_MAX),
+            false => patient_until + self.pause.max(LONG_PAUSE),
+        };
         servers.server_except(&self.tried).is_some()
-            || is_pause_over && servers.server_except(&[server]).is_some()
+            || now >= next_move && servers.server_except(&[server]).is_some()
     }
 }
 
@@ -82,13 +111,17 @@ mod tests {
     /// Simulates a replica for a minute. `lags` says whether a server lags at a time in seconds. Returns the times of
     /// the connections, and the numbers of their servers.
     fn connections(count: u16, lags: impl Fn(u16, u64) -> bool) -> Vec<(u64, u16)> {
-        let servers = table(count);
+        connections_with(table(count), lags)
+    }
+
+    fn connections_with(servers: Client, lags: impl Fn(u16, u64) -> bool) -> Vec<(u64, u16)> {
         let (mut search, start, mut found) = (Search::default(), Instant::now(), Vec::new());
         let mut now = start;
         while (now - start).as_secs() < 60 {
             let (server, since) =
                 (servers.server_except(&search.tried).unwrap_or_else(|| search.tried[0]), now);
             let preferred = servers.preferred_server();
+            search.connected(server, &servers);
             found.push(((now - start).as_secs(), server.port()));
             while (now - start).as_secs() < 60 {
                 let is_lagging = lags(server.port(), (now - start).as_secs());
@@ -115,7 +148,7 @@ mod tests {
         let servers = table(2);
         let server = ([10, 0, 0, 1], 1).into();
         for is_lagging in [false, true] {
-            let mut search = Search { tried: vec![server] };
+            let mut search = Search { tried: vec![server], ..Search::default() };
             search.connected(server, &servers);
             let since = Instant::now();
             let followed = Followed {
@@ -126,6 +159,47 @@ mod tests {
                 is_direct: true,
             };
             assert!(!search.must_leave(followed, &servers, since));
+        }
+    }
+
+    #[test]
+    fn servers_that_announce_no_leader_are_tried_rarely() {
+        for (ports, expected) in [(0..2, [(0, 0), (6, 2)]), (0..3, [(0, 0), (36, 1)])] {
+            let servers = table(3);
+            servers.set_leaderless(ports.clone().map(|port| ([10, 0, 0, 1], port).into()).collect());
+            assert_eq!(
+                connections_with(servers, |server, secs| secs >= 6 && ports.contains(&server)),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn replicas_of_a_large_datacenter_move_rarely_and_not_together() {
+        fastrand::seed(1);
+        let mut first_moves = std::collections::BTreeSet::new();
+        for _ in 0..50 {
+            let servers = table(3);
+            let named = |address| Address { name: "server".into(), address };
+            servers.update(&Vec::from_iter(servers.addresses().into_iter().map(named)), 5000);
+            let found = connections_with(servers, |_, _| true);
+            assert!(found.len() <= 5, "{found:?}");
+            first_moves.insert(found[1].0);
+        }
+        assert_eq!(Vec::from_iter(first_moves), [3, 6, 9, 12]);
+    }
+
+    #[test]
+    fn server_that_gossip_misses_gets_time_only_once() {
+        let servers = table(2);
+        let server = ([10, 0, 0, 1], 9).into();
+        let since = Instant::now();
+        let followed = Followed { server, since, preferred: None, is_lagging: false, is_direct: true };
+        let mut search = Search::default();
+        assert!(search.must_leave(followed, &servers, since));
+        for (now, expected) in [(since, false), (since + REPLICA_LAG_MAX, true)] {
+            search.resumed(&servers, now);
+            assert_eq!(search.must_leave(followed, &servers, now), expected);
         }
     }
 

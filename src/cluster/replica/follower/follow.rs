@@ -52,9 +52,8 @@ impl Replica {
                 wants_coordinates: self.0.node_cache.is_some(),
                 ..ReplicaRequest::default()
             };
-            let tried = retry.search.tried.clone();
-            let fault = match self.0.rpc.replica_avoiding(request, &tried).await {
-                Ok(stream) => match self.receive(stream, &token, &mut retry).await {
+            let fault = match retry.connect(&self.0.rpc, request).await {
+                Ok(connected) => match self.receive(connected, &token, &mut retry).await {
                     // Connect to the newly selected server, or with the new token.
                     Ok(()) => continue,
                     Err(fault) => fault,
@@ -82,10 +81,13 @@ impl Replica {
             match fault {
                 Fault::Disconnected(error) => {
                     self.use_own_registrations();
-                    retry.pause(&self.0.settings.datacenter, &error).await;
+                    retry.pause(&self.0.rpc, &self.0.settings.datacenter, &error).await;
                 }
                 Fault::Rejected(error, datacenter_id) => {
                     retry.rejections += 1;
+                    // The replica may be dropped, and the open streams would continue it.
+                    retry.silent = None;
+                    retry.dials = Default::default();
                     // Another datacenter may reject the token, and still answer forwarded queries.
                     if self.0.node_cache.is_some() {
                         has_token.failed(self.0.token.cause(&error));
@@ -93,7 +95,7 @@ impl Replica {
                     match retry.rejections {
                         ..REJECTIONS_MAX => sleep(RETRY.first).await,
                         rejections => {
-                            self.reject(&token, &error, datacenter_id, rejections == REJECTIONS_MAX).await
+                            self.reject(&token, &error, datacenter_id, rejections - REJECTIONS_MAX).await
                         }
                     }
                     if self.0.token.get() != token {
@@ -146,9 +148,9 @@ impl Replica {
     }
 
     /// Drops the replica, because the servers do not accept the token any more, and waits until it can be tried again.
-    /// `datacenter_id` is that of the servers. `is_new` is false if this was done before.
-    async fn reject(&self, token: &Secret, error: &CallError, datacenter_id: Option<Uuid>, is_new: bool) {
-        if is_new {
+    /// `datacenter_id` is that of the servers. `retries` counts how often this was done before.
+    async fn reject(&self, token: &Secret, error: &CallError, datacenter_id: Option<Uuid>, retries: u32) {
+        if retries == 0 {
             let datacenter = &*self.0.settings.datacenter;
             match self.0.node_cache {
                 Some(_) => self.0.token.warn_of_rejection(error),
@@ -160,6 +162,7 @@ impl Replica {
             self.remove_file().await;
         }
         let pause = if self.data().retention.expiry().is_some() { RESTORE_PAUSE } else { REJECTED_PAUSE };
+        let pause = pause.max(self.0.rpc.retry_pause(retries));
         drop(timeout(pause, self.0.token.changed(token)).await);
     }
 

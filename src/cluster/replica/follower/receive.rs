@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::{
     MEMORY_FACTOR, OLD_REPORT_INTERVAL, Replica, ReplicaData, ReplicaState, SERVER_TIMEOUT, memory_of,
-    retry::Retry,
+    retry::{Connected, Retry},
 };
 use crate::replica::{choice::Followed, coordinates};
 use lictor_catalog::{Catalog, Digester, ReplicaRow, ReplicaUpdate, Secret, Topic};
@@ -21,11 +21,13 @@ use lictor_io::{
     health_timers::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL},
     task::spawn_blocking,
 };
-use lictor_rpc::{CallError, ReplicaEnd, ReplicaStream, unpack_rows};
+use lictor_rpc::{CallError, ReplicaEnd, unpack_rows};
 
 const DIFFERS: &str = "the replica differs from the catalog of the servers, for example because their data directory was replaced";
 /// Larger batches are processed outside the runtime's worker threads. This is their size after compression.
 const INLINE_BYTES_MAX: usize = 8 << 10;
+/// Time after the end of a silence in which batches confirm nothing, because the network may have held them back.
+const BACKLOG_TIME: Duration = Duration::from_secs(1);
 
 /// Why this agent stopped receiving changes from a server.
 pub(super) enum Fault {
@@ -41,20 +43,36 @@ impl Replica {
     /// Receives changes until the token of this agent is another one, or until it must follow another server.
     pub(super) async fn receive(
         &self,
-        mut stream: ReplicaStream,
+        Connected { mut stream, is_resumed }: Connected,
         token: &Secret,
         retry: &mut Retry,
     ) -> Result<(), Fault> {
         let (mut parts, mut bytes) = (Vec::new(), 0);
         let (server, since, mut silence_max) = (stream.server(), Instant::now(), SERVER_TIMEOUT);
         let preferred = self.0.rpc.preferred_server();
-        retry.search.connected(server, &self.0.rpc);
-        let mut has_received = false;
+        if is_resumed {
+            retry.search.resumed(&self.0.rpc, since);
+        } else {
+            retry.search.connected(server, &self.0.rpc);
+        }
+        let mut has_received = is_resumed;
         loop {
+            let mut is_between_batches = has_received && parts.is_empty();
+            let next = async {
+                stream.ready().await?;
+                is_between_batches = false;
+                stream.next().await
+            };
             let part = tokio::select! {
-                part = timeout(silence_max, stream.next()) => part.unwrap_or(Err(CallError::TimedOut)),
+                part = timeout(silence_max, next) => part.unwrap_or(Err(CallError::TimedOut)),
                 () = self.0.token.changed(token) => return Ok(()),
             };
+            if is_between_batches && matches!(part, Err(CallError::TimedOut)) {
+                retry.search.leave(server, &self.0.rpc);
+                self.blame(server);
+                retry.silent = Some((stream, token.clone()));
+                return Err(Fault::Disconnected(CallError::TimedOut));
+            }
             let part = part.map_err(|error| {
                 retry.search.leave(server, &self.0.rpc);
                 if matches!(error, CallError::Forbidden(_)) {
@@ -78,6 +96,7 @@ impl Replica {
                 self.0.datacenters.send_replace(Some(datacenters));
             }
             let confirmed = Instant::now().checked_sub(Duration::from_millis(end.age_millis));
+            let confirmed = confirmed.filter(|_| !is_resumed || since.elapsed() >= BACKLOG_TIME);
             let is_filtered = !end.scope.services.is_nil();
             let report_interval =
                 (end.report_millis > 0).then(|| Duration::from_millis(end.report_millis).min(SERVER_TIMEOUT));
