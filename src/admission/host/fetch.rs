@@ -324,6 +324,10 @@ impl Fetcher {
             Err(ConnectError::Untrusted(text)) => {
                 return Ok(HostResponse::Refused(format!("{text}; {NO_TRUST}")));
             }
+            Err(error @ ConnectError::Overloaded(_)) => {
+                self.context.cluster.rpc().server_postponed(server);
+                return Err(error.to_string());
+            }
             result => result.map_err(|error| format!("{server}: {error}"))?,
         };
         evidence.key = Some(connection.server_key().ok_or("the server has no key")?);

@@ -148,8 +148,12 @@ async fn obtain<S: Source>(context: &Context, former: Option<&CertificateInfo>) 
         }
 
         let after_change = if restart_after_change { 0 } else { retries };
+        let mut pause = backoff.random_pause(retries, fastrand::f64());
+        if retries >= quiet && !context.cluster.identity().server {
+            pause = pause.max(context.cluster.rpc().retry_pause(retries - quiet));
+        }
         retries = tokio::select! {
-            () = sleep(backoff.random_pause(retries, fastrand::f64())) => retries.saturating_add(1),
+            () = sleep(pause) => retries.saturating_add(1),
             Ok(()) = servers.changed() => after_change,
             Ok(()) = tokens.changed() => after_change,
         };

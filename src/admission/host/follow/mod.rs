@@ -55,6 +55,8 @@ struct Follower {
     attempts: u32,
     /// `None` before the first attempt.
     asked_at: Option<Instant>,
+    /// The earliest time at which a client agent asks because it misses the servers. `None` while it needs nothing.
+    search_at: Option<Instant>,
     /// The newest version of the secrets that a server has announced, and the earliest time to fetch it.
     announced: (u64, Instant),
     /// The count of packets with an unknown key, and the earliest time at which further ones cause a request.
@@ -160,6 +162,7 @@ impl Follower {
             saving: None,
             attempts: 0,
             asked_at: None,
+            search_at: Some(now()),
             announced: (0, now()),
             unreadable: (0, now()),
             logged: String::new(),
@@ -233,7 +236,11 @@ impl Follower {
         let is_urgent = needs_secrets || inquiry.is_some();
         if !is_urgent && !is_alarmed && (announced.is_none() || self.unreported().is_none()) {
             self.attempts = 0;
+            self.search_at = None;
             return self.fetches.succeeded();
+        }
+        if !is_behind && !is_alarmed && !self.may_search() {
+            return;
         }
         let retries = if is_urgent { URGENT_RETRIES } else { PATIENT_RETRIES };
         let pause = self.attempts.checked_sub(1).map_or(Duration::ZERO, |attempts| retries.pause(attempts));
@@ -247,6 +254,13 @@ impl Follower {
                 _ => self.fetches.succeeded(),
             }
         }
+    }
+
+    /// Returns whether it is this agent's turn to ask. In an outage, all client agents miss the servers together.
+    fn may_search(&mut self) -> bool {
+        let cluster = &self.fetcher.context.cluster;
+        let search_at = *self.search_at.get_or_insert_with(|| now() + cluster.rpc().spread());
+        cluster.identity().server || now() >= search_at
     }
 
     /// Returns the newest version of the secrets on a living server or in the own catalog. `None` if no server has any.
@@ -375,6 +389,7 @@ impl Follower {
             }
             Err(error) => tracing::debug!(?error, "cannot fetch the secrets of this host"),
         }
+        self.search_at = Some(now() + self.fetcher.context.cluster.rpc().retry_pause(self.attempts));
         (self.asked_at, self.attempts) = (Some(now()), self.attempts.saturating_add(1));
         self.fetcher.keeper.may_join.cancel();
         chosen.map(drop)
