@@ -32,7 +32,7 @@ use lictor_gossip::{Kind, Member, Status};
 use lictor_io::{mutex::lock, net::Stream};
 use lictor_rpc::{
     ConnectError, HostAction, HostResponse, HostStatus, NoSecrets, SecretsConnection, SecretsRequest,
-    SecretsResponse, Standing, Wait, ask_all,
+    SecretsResponse, Standing, Wait,
 };
 
 /// The addresses in `retry_join` and `retry_join_wan`.
@@ -76,6 +76,9 @@ const RESOLVE_WAIT: Duration = Duration::from_secs(2);
 /// Maximum number of servers that are asked at once. If there are more, each attempt chooses others.
 const CANDIDATES_MAX: usize = 12;
 
+/// Number of members from which a client agent does not ask all servers only because one is slow.
+const FLEET_MEMBERS_MIN: usize = 32;
+
 const NO_TRUST: &str = "if the servers were replaced or rotated, copy keys/ca.pem from the host on which `lictor rotate` or `lictor init -restore` ran, and run `sudo lictor rejoin ADDRESS`";
 
 impl Fetcher {
@@ -98,7 +101,12 @@ impl Fetcher {
             asked.push(self.clone().ask_own_catalog(server.clone(), request.clone()).boxed());
             answers.extend(timeout(PORT_WAIT, asked.next()).await.ok().flatten());
         } else if let Some(server) = self.current_servers().into_iter().next().filter(|_| !asks_all) {
-            answers.push(self.ask(server, request, true).await);
+            let answer = self.ask(server, request, true).await;
+            // The others are probably just as busy. The next attempt chooses a server again.
+            if self.is_in_fleet() && matches!(answer.status.secrets, Err(NoSecrets::Unavailable(_))) {
+                return (vec![answer], asked);
+            }
+            answers.push(answer);
         }
         if !asks_all && answers.iter().any(|answer| has_secrets(answer) && answer.is_known(&stored)) {
             return (answers, asked);
@@ -241,14 +249,18 @@ impl Fetcher {
             .filter(|server| server.status == Status::Alive)
     }
 
-    /// Reports that this host has completed a version of the secrets. Returns whether all these servers confirm that.
-    pub async fn report(&self, servers: &[SocketAddr], number: u64) -> bool {
-        let send = |server| async move {
-            let request = SecretsRequest { completed: Some(number), ..self.request() };
-            self.send((server, Kind::Lan), request, &mut Evidence::default()).await
-        };
-        let responses: Vec<_> = ask_all(servers, Wait::DIRECT, send).collect().await;
-        responses.iter().all(|response| matches!(response, Ok(HostResponse::Recorded)))
+    /// Reports that this host has completed a version of the secrets. Returns whether the server confirms that.
+    pub async fn report(&self, server: SocketAddr, number: u64) -> bool {
+        let request = SecretsRequest { completed: Some(number), ..self.request() };
+        let response = Wait::DIRECT
+            .limit(server, self.send((server, Kind::Lan), request, &mut Evidence::default()))
+            .await;
+        matches!(response, Ok(HostResponse::Recorded))
+    }
+
+    /// Returns whether this is one of so many client agents that their requests can overload the servers.
+    pub fn is_in_fleet(&self) -> bool {
+        !self.context.cluster.identity().server && self.context.cluster.member_count() >= FLEET_MEMBERS_MIN
     }
 
     /// Returns a request that only identifies this host.

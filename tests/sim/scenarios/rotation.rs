@@ -1,6 +1,6 @@
 //! `lictor rotate`.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use serde_json::{Value, json};
 
@@ -15,7 +15,8 @@ use crate::{
 
 scenarios![
     rotation_replaces_all_secrets_without_a_pause,
-    client_agent_reports_by_gossip_only_if_it_misses_a_server,
+    client_agent_reports_by_gossip_only_if_it_misses_the_leader,
+    rotation_keeps_hosts_that_cannot_connect_for_a_minute,
     privileged_tokens_and_auth_methods_end_unless_they_are_kept,
     hosts_that_were_off_catch_up_or_say_what_they_need,
     server_that_missed_a_rotation_keeps_answering_for_another_datacenter,
@@ -160,8 +161,8 @@ fn rotation_replaces_all_secrets_without_a_pause() {
 }
 
 /// Every host would have to verify a report in gossip.
-fn client_agent_reports_by_gossip_only_if_it_misses_a_server() {
-    let [oak, _elm, _yew] = servers();
+fn client_agent_reports_by_gossip_only_if_it_misses_the_leader() {
+    let [oak, elm, _yew] = servers();
     let [ash, ivy] = ["ash", "ivy"].map(|name| Site::joined(name, &[&oak.invite(&[])]));
     let user = oak.token_with(r#"node_prefix "" { policy = "read" }"#);
     let has_tag = |site: &Site| {
@@ -171,6 +172,7 @@ fn client_agent_reports_by_gossip_only_if_it_misses_a_server() {
     };
     sleep(15);
     links().cut_off(ivy.address, &[oak.address]);
+    links().cut_off(ash.address, &[elm.address]);
     let mut command = Process::start(&mut oak.command(&["rotate", "-yes"]));
     let mut used_gossip = false;
     for _ in 0..100 {
@@ -181,6 +183,30 @@ fn client_agent_reports_by_gossip_only_if_it_misses_a_server() {
     assert!(command.has_ended(), "the leader waits for a report");
     command.finish(DEADLINE).success();
     assert!(used_gossip && !has_tag(&ivy));
+}
+
+fn rotation_keeps_hosts_that_cannot_connect_for_a_minute() {
+    let oak = Site::joined("oak", &[]);
+    let [ash, fir, ivy] = ["ash", "fir", "ivy"].map(|name| Site::joined(name, &[&oak.invite(&[])]));
+    let all = [&oak, &ash, &fir, &ivy];
+    sleep(15);
+    let former = oak.keys("local").remove(0);
+    let mut command = Process::start(&mut oak.command(&["rotate", "-yes"]));
+    while oak.keys("local").len() == 1 {
+        assert!(!command.has_ended());
+        thread::park_timeout(Duration::from_millis(10));
+    }
+    for host in [&ash, &fir, &ivy] {
+        links().without_new_connections.extend([8300, 8301].map(|port| (host.address.into(), port)));
+    }
+    watch_name(&all, WEB, &all, 60);
+    assert_eq!(oak.keys("local")[0], former);
+
+    links().without_new_connections.clear();
+    while !command.has_ended() {
+        watch_name(&all, WEB, &all, 1);
+    }
+    command.finish(DEADLINE).success();
 }
 
 fn privileged_tokens_and_auth_methods_end_unless_they_are_kept() {

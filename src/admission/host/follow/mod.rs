@@ -231,7 +231,9 @@ impl Follower {
         let is_rejected = self.rejections.borrow_and_update().has_changed();
         let inquiry = self.inquiry(is_rejected);
         let is_lost = self.asked_at.is_none() || self.is_lost();
-        let is_alarmed = self.has_unreadable_packets() || is_rejected && inquiry.is_some();
+        // Servers test late hosts with the new key. That must not make a fleet skip its pauses.
+        let expects_key = is_behind && self.fetcher.is_in_fleet();
+        let is_alarmed = self.has_unreadable_packets() && !expects_key || is_rejected && inquiry.is_some();
         let needs_secrets = is_behind || is_lost;
         let is_urgent = needs_secrets || inquiry.is_some();
         if !is_urgent && !is_alarmed && (announced.is_none() || self.unreported().is_none()) {
