@@ -12,7 +12,7 @@ use super::{
     dns::{
         datacenters, failed_hosts, failover_replicas, forward, freshness, rights, start, transfers, zones,
     },
-    gossip::{blocked_packets, health_reports, membership, no_leader, shortage, wan},
+    gossip::{blocked_packets, health_reports, membership, no_leader, overload, shortage, wan},
     history,
     host::{certificates, interfaces, presence, resolver},
     http::metrics,
@@ -131,6 +131,10 @@ impl Shared {
         let own = self.clone();
         let further = move || [of_mesh(), own.notes_of_containers()].concat();
         spawn_until(tasks, stop, problems::report(self.cluster.clone(), further));
+        if let Some(counters) = self.metrics.rpc_server.clone() {
+            let pool = self.membership.pool.clone();
+            spawn_until(tasks, stop, overload::announce(self.cluster.clone(), pool, counters));
+        }
         spawn_until(tasks, stop, shortage::announce(self.cluster.clone(), self.membership.pool.clone()));
     }
 

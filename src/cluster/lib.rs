@@ -34,6 +34,7 @@ pub mod local;
 mod mesh;
 mod mesh_settings;
 mod open;
+pub mod overload;
 pub mod own_request;
 pub mod pki;
 pub mod problems;

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::{
     data_dir,
     leader::{Fault, LostServer},
+    overload,
     server::reports::{REPORT_INTERVAL, shorten},
     state::Cluster,
 };
@@ -34,6 +35,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const CATALOG_AGE_MAX: Duration = Duration::from_secs(10);
 /// Age from which the replica of another datacenter lags. Its servers confirm it at least every 10 s.
 const REPLICA_AGE_MAX: Duration = Duration::from_secs(25);
+/// Time after a backlog for which its largest writer is named.
+const WRITER_AGE_MAX: Duration = Duration::from_secs(20);
 
 /// Returns the problems of this agent that the others learn from its reports.
 fn shared(cluster: &Cluster) -> Vec<Problem> {
@@ -65,6 +68,7 @@ fn shared(cluster: &Cluster) -> Vec<Problem> {
         problems.push(Problem::new(Code::ClockBehind, node));
     }
     let stall = cluster.raft().and_then(|raft| raft.stall());
+    let stall = stall.filter(|stall| !stall.is_slowness() || of_overloaded_servers(cluster).is_empty());
     problems.extend(stall.map(|stall| Problem::with_text(Code::ServerStalled, node, stall.to_string())));
     if let Some(leader) = cluster.raft().and_then(|raft| raft.refused_leader()) {
         let text = format!(
@@ -98,6 +102,7 @@ pub fn own(cluster: &Cluster) -> Vec<Problem> {
     for node in cluster.foreign_servers() {
         problems.push(Problem::new(Code::ForeignServer, &node));
     }
+    problems.extend(of_overloaded_servers(cluster));
     problems.extend(of_cut_off_hosts(cluster));
     let ignored = lock(&cluster.ignored_keys).join(", ");
     if !ignored.is_empty() {
@@ -123,6 +128,11 @@ pub fn own(cluster: &Cluster) -> Vec<Problem> {
 pub fn known(cluster: &Cluster) -> Vec<Problem> {
     let mut problems = own(cluster);
     let Some(server) = cluster.server().filter(|server| server.raft().is_leader()) else { return problems };
+    if !of_overloaded_servers(cluster).is_empty() {
+        let backlog = server.raft().last_backlog().filter(|backlog| backlog.at.elapsed() < WRITER_AGE_MAX);
+        problems
+            .extend(shorten(&backlog.and_then(|backlog| backlog.largest_writer).map(overload::of_writer)));
+    }
     let health = server.health();
     for other in server.raft().servers().into_iter().filter(|other| other.id != server.raft().id()) {
         let (health, node) = (health.get(&other.id), &other.peer.name);
@@ -155,6 +165,10 @@ pub fn known(cluster: &Cluster) -> Vec<Problem> {
     add_reported(cluster, &mut problems);
     add_announced_shortages(cluster, &mut problems);
     problems
+}
+
+fn of_overloaded_servers(cluster: &Cluster) -> Vec<Problem> {
+    cluster.server_view.get().values().filter_map(|server| overload::of_server(server)).collect()
 }
 
 /// Adds the members that have [`SHORTAGE_TAG`], and whose report has not arrived.

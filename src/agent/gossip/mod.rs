@@ -7,5 +7,6 @@ pub(crate) mod members;
 pub(crate) mod membership;
 pub(crate) mod metrics;
 pub(crate) mod no_leader;
+pub(crate) mod overload;
 pub(crate) mod shortage;
 pub(crate) mod wan;

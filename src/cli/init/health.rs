@@ -70,13 +70,14 @@ async fn check_health(client: &Client, node: &str) -> Result<(), Obstacle> {
     if let Some(removal) = problems.iter().find(|problem| problem.code == Code::HostRemoved.row().name) {
         return Err(Obstacle::Removed(removal.text.clone()));
     }
-    // The next step connects the resolver, and the operator completes a restore.
+    // The next step connects the resolver, and the operator completes a restore. Many new hosts can overload the servers.
     let for_later = [
         Code::ResolverDisconnected,
         Code::RecursorDead,
         Code::TwoSetsOfServers,
         Code::RestoreOnHold,
         Code::DatacenterNotJoined,
+        Code::ServerOverloaded,
     ]
     .map(|code| code.row().name);
     let is_own_fault = |problem: &Problem| {

@@ -192,7 +192,8 @@ table! {
     /// A server does not respond to the leader or to gossip, gets heartbeats late, or cannot be added to the voters. Or a
     /// server or read replica [is lost](../members.md#lost-servers). Or only two servers vote, and `bootstrap_expect` is
     /// not 2; the leader that has removed the third one names it. Or the disk of a server has hung for 10 s. Or the leader
-    /// [cannot commit](membership.md#a-leader-that-cannot-commit) for 15 s, and no other server can replace it.
+    /// [cannot commit](membership.md#a-leader-that-cannot-commit) for 15 s, and no other server can replace it. Or a server is
+    /// [overloaded](../troubleshooting.md#overloaded-servers).
     ServerUnhealthy = "server_unhealthy", Problem, is_counted: true {
         ServerNotAdded = "server_not_added",
             "this server is alive in gossip, but the leader cannot add it, so it does not vote",
@@ -224,6 +225,9 @@ table! {
         ServerMissedRotation = "server_missed_rotation",
             "this server runs with the certificate authority from before a rotation, so it may serve an old catalog",
             "stop it, move `raft` out of its data directory, install the current keys/ca.pem, and run `sudo lictor rejoin ADDRESS` there";
+        ServerOverloaded = "server_overloaded",
+            "this server is overloaded",
+            "reduce the load, or give the servers more CPU time";
         ServerStalled = "server_stalled",
             "the disk of this server hangs, or it leads and cannot commit",
             "look at the disks of the servers, and at the network between them";
@@ -468,6 +472,9 @@ table! {
         MeshDataOutdated = "mesh_data_outdated",
             "this agent cannot read roots or intentions of the service mesh, so proxies use outdated ones",
             "look at the servers, and test their port 8300";
+        LargestWriter = "largest_writer",
+            "this host is the largest writer while the leader is overloaded",
+            "let its programs write less often, or smaller values";
         WritesFail = "writes_fail",
             "writes through this server keep failing",
             "look at the disks of the servers, and test whether large packets pass between them";

@@ -45,6 +45,7 @@ mod named_ports;
 mod near;
 mod only_server;
 mod outages;
+mod overload;
 mod problems;
 mod read_replicas;
 mod refusals;
@@ -122,6 +123,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     named_ports::SCENARIOS,
     only_server::SCENARIOS,
     outages::SCENARIOS,
+    overload::SCENARIOS,
     problems::SCENARIOS,
     read_replicas::SCENARIOS,
     refusals::SCENARIOS,

@@ -5,6 +5,7 @@
 
 mod gather;
 mod member;
+mod overload;
 mod overview;
 mod problem;
 mod servers;

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     gather::Facts,
     member::Member,
+    overload,
     overview::{FailingCheck, List, NodeSummary, ServiceSummary},
     problem::Problem,
     servers::{self, Server},
@@ -24,7 +25,7 @@ pub struct Status {
     pub datacenter: String,
     /// The services, the worst first. Sidecars count as a part of their service.
     pub service_health: List<ServiceHealth>,
-    /// Problems and notes. Those of the agent come first.
+    /// Problems and notes. An overload comes first, and then those of the agent.
     pub problems: Vec<Problem>,
     /// Name of the leader, or its address if the token may not read the name. Empty if the agent knows of no leader.
     pub leader: String,
@@ -78,6 +79,7 @@ impl Status {
         let mut further = facts.server_problems;
         further.retain(|problem| !facts.agent_problems.iter().any(|own| own.is_same(problem)));
         let mut problems = [facts.agent_problems, further, versions.notes()].concat();
+        overload::name_cause(&mut problems);
         let sees_no_node = overview.nodes.total == 0 && pool.members.is_empty();
         if sees_no_node && !problems.iter().any(|problem| problem.is(Kind::Unknown)) {
             let text = "the state of the hosts is not known: the token may not read any node";
