@@ -5,6 +5,7 @@ mod checks;
 mod choice;
 mod chores;
 mod clients;
+mod dials;
 mod doubles;
 mod expected;
 mod external;

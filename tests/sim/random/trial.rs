@@ -10,6 +10,7 @@ use super::{
     },
     chores::Chore,
     clients::{Client, FIXED, Kept, Round},
+    dials::Dials,
     doubles,
     external::External,
     fault::Fault,
@@ -138,10 +139,12 @@ impl Trial<'_> {
                 |_: &World| (round.kept.lock().unwrap().len() >= 3).then_some(()).ok_or("too few".into());
             self.world.wait("first writes", has_writes);
             self.watch.set_suspensions(suspensions);
+            let dials = Dials::read(self.world);
             self.begin_faults(&round, faults, &snapshots, &mut random);
             self.check_in_faults(&round, faults, &mut random);
             round.is_resting.store(false, Relaxed);
             self.heal(faults);
+            dials.check(self.world, &losing);
             round.is_over.store(true, Relaxed);
         });
 

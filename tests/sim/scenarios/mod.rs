@@ -11,6 +11,7 @@ mod corrections;
 mod datacenters;
 mod default_audit;
 mod departures;
+mod dials;
 mod early_images;
 mod example;
 mod external_checks;
@@ -88,6 +89,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     datacenters::SCENARIOS,
     default_audit::SCENARIOS,
     departures::SCENARIOS,
+    dials::SCENARIOS,
     early_images::SCENARIOS,
     example::SCENARIOS,
     external_checks::SCENARIOS,

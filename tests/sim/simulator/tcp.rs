@@ -88,6 +88,14 @@ static ALL: Mutex<Vec<Arc<Mutex<Connection>>>> = Mutex::new(Vec::new());
 /// The connections with segments that have not arrived.
 static BUSY: Mutex<Vec<Arc<Mutex<Connection>>>> = Mutex::new(Vec::new());
 
+/// The number of connections that each address has opened to the RPC port of a server.
+static DIALS: Mutex<BTreeMap<IpAddr, u64>> = Mutex::new(BTreeMap::new());
+
+/// Returns how many connections an address has opened to the RPC ports of servers. Refused and lost attempts do not count.
+pub fn dials(from: impl Into<IpAddr>) -> u64 {
+    DIALS.lock().unwrap().get(&from.into()).copied().unwrap_or(0)
+}
+
 /// Delivers the segments that are due, and ends the connections to dead hosts.
 pub(super) fn deliver() {
     BUSY.lock().unwrap().retain(|connection| {
@@ -125,6 +133,7 @@ pub fn try_connect(from: IpAddr, to: SocketAddr) -> io::Result<Option<Stream>> {
     }
     let mut listeners = LISTENERS.lock().unwrap();
     let backlog = listeners.get_mut(&to).ok_or(io::Error::from_raw_os_error(ECONNREFUSED))?;
+    *DIALS.lock().unwrap().entry(from).or_default() += u64::from(to.port() == 8300);
     let ends = [End::new((from, free_port()).into(), current()), End::new(to, backlog.owner.clone())];
     let connection = Arc::new(Mutex::new(Connection { ends, is_busy: false }));
     ALL.lock().unwrap().push(connection.clone());

@@ -1,0 +1,44 @@
+//! Judges how many connections the client agents open to the servers. Each one costs a server a TLS handshake.
+
+use std::{collections::BTreeMap, net::Ipv4Addr};
+
+use crate::{
+    simulator::{now, tcp},
+    world::World,
+};
+
+/// The connections of each host before the faults.
+pub struct Dials {
+    since: u64,
+    counts: BTreeMap<Ipv4Addr, u64>,
+}
+
+/// Connections for restarts, changes of the server and a rotation.
+const FIXED_MAX: u64 = 30;
+/// Further connections for each minute.
+const PER_MINUTE_MAX: u64 = 20;
+/// Replaces that rate for each server that refuses the two replicas of an agent. In a small datacenter, both ask every second.
+const PER_REFUSING_SERVER_MAX: u64 = 160;
+
+impl Dials {
+    pub fn read(world: &World) -> Dials {
+        Dials {
+            since: now(),
+            counts: world.hosts.iter().map(|host| (host.address, tcp::dials(host.address))).collect(),
+        }
+    }
+
+    /// The servers of the `losing` datacenters have lost data, and may have refused their agents.
+    pub fn check(&self, world: &World, losing: &[String]) {
+        let secs = (now() - self.since) / 1000;
+        for host in world.hosts.iter().filter(|host| !host.is_server) {
+            let count = tcp::dials(host.address) - self.counts.get(&host.address).unwrap_or(&0);
+            let rate = match losing.is_empty() {
+                true => PER_MINUTE_MAX,
+                false => PER_REFUSING_SERVER_MAX * world.servers(&host.datacenter).len() as u64,
+            };
+            let text = format!("{} has opened {count} connections to servers in {secs} s", host.name);
+            assert!(count <= FIXED_MAX + rate * secs / 60, "{text}");
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Client agents keep their connections while the servers are slow or have no leader.
+
+use serde_json::json;
+
+use crate::{
+    simulator::{links::links, tcp},
+    site::{Site, servers, sleep},
+};
+
+scenarios![paused_servers_get_few_handshakes: 0..2, servers_without_a_quorum_get_few_handshakes: 0..2];
+
+/// Returns a client agent that has finished its start.
+fn client(oak: &Site) -> Site {
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    sleep(10);
+    ash
+}
+
+fn signal(servers: &[Site], name: &str) {
+    servers.iter().for_each(|server| server.agent.as_ref().unwrap().signal(name));
+}
+
+/// Checks that the client agent receives changes again, and returns the number of all its connections.
+fn recover(oak: &Site, ash: &Site) -> u64 {
+    sleep(5);
+    oak.administer("/v1/catalog/register", &json!({"Node": "db", "Address": "192.0.2.1"}));
+    sleep(1);
+    assert_eq!(ash.resolve("db.node.consul."), ["192.0.2.1"]);
+    tcp::dials(ash.address)
+}
+
+fn paused_servers_get_few_handshakes() {
+    let servers = servers();
+    let ash = client(&servers[0]);
+    let before = tcp::dials(ash.address);
+    signal(&servers, "STOP");
+    sleep(12);
+    signal(&servers, "CONT");
+    let count = recover(&servers[0], &ash) - before;
+    assert!(count <= 3, "{count} connections");
+}
+
+fn servers_without_a_quorum_get_few_handshakes() {
+    let servers = servers();
+    let ash = client(&servers[0]);
+    let before = tcp::dials(ash.address);
+    let addresses = servers.each_ref().map(|server| server.address);
+    links().cut(&addresses, &addresses);
+    sleep(46);
+    links().heal();
+    let count = recover(&servers[0], &ash) - before;
+    assert!(count <= 3, "{count} connections");
+}
