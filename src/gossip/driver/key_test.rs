@@ -1,12 +1,12 @@
 //! Tests whether a member accepts a key, before this one uses it for gossip. It works with all released versions.
 
 use std::{
-    io,
     net::SocketAddr,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::timeout};
 
 use super::{Driver, interface::KeyTest, stream::Stream};
 use crate::{
@@ -15,6 +15,9 @@ use crate::{
     wire::stream::{Request, encode},
 };
 use lictor_io::{mutex::lock, net};
+
+/// Time for the connection, which even a busy host accepts. A firewall says nothing about the key, so it must not delay a change.
+const CONNECT_WAIT: Duration = Duration::from_millis(500);
 
 impl Driver {
     /// Returns the work of [`Pool::may_lack_key`](crate::Pool::may_lack_key).
@@ -27,9 +30,8 @@ impl Driver {
         Box::pin(async move {
             let Some(seal) = seal else { return true };
             traffic.streams_out.add(1);
-            let tcp = match net::Stream::connect_from(local, to).await {
-                Ok(tcp) => tcp,
-                Err(error) => return error.kind() != io::ErrorKind::ConnectionRefused,
+            let Ok(Ok(tcp)) = timeout(CONNECT_WAIT, net::Stream::connect_from(local, to)).await else {
+                return false;
             };
             let seal = Arc::new(Mutex::new(seal));
             let mut stream = Stream { tcp, seal, traffic, chunks: Arc::new(Semaphore::new(1)) };

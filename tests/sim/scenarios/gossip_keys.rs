@@ -16,6 +16,7 @@ scenarios![
     client_agents_stay_together_if_the_servers_are_lost_during_a_change,
     change_waits_for_three_late_hosts_of_a_secondary_datacenter,
     change_waits_for_two_minutes_at_most,
+    hosts_that_cannot_be_tested_do_not_delay_a_change,
     restarted_server_keeps_waiting_for_late_hosts,
     two_late_hosts_and_a_removed_one_do_not_delay_a_change,
     keyring_changes_the_stored_keys,
@@ -218,6 +219,16 @@ fn two_late_hosts_and_a_removed_one_do_not_delay_a_change() {
     let former = oak.keys("local").remove(0);
     oak.request(&oak.token("admin"), "DELETE", "/v1/acl/host/dc1/ivy", "");
     sleep(12);
+    assert!(!oak.keys("local").contains(&former));
+}
+
+fn hosts_that_cannot_be_tested_do_not_delay_a_change() {
+    let oak = Site::joined("oak", &[]);
+    let invitation = oak.invite(&["-uses=3"]);
+    let _hosts = ["ash", "fir", "ivy"].map(|name| Site::joined(name, &[&invitation]));
+    links().without_new_connections.extend([(std::net::IpAddr::from(oak.address), 8301)]);
+    let former = oak.keys("local").remove(0);
+    remove_any(&oak);
     assert!(!oak.keys("local").contains(&former));
 }
 
