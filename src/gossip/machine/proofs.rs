@@ -118,7 +118,7 @@ impl Machine {
     /// before the proofs. It is accepted, because the tables would otherwise differ until it expires.
     pub(super) fn is_unproved(&mut self, row: &Row) -> bool {
         // A tombstone says nothing about its member, so it needs no proof, and its version vouches for no other record.
-        let entry = self.table.get(row.id.key).filter(|entry| entry.record.is_some());
+        let entry = self.table.get(row.id.key);
         let known = entry.map(|entry: &Entry| entry.whole_record().map_or(0, |record| record.version));
         row.record.as_ref().filter(|_| !row.is_tombstone()).is_some_and(|record| {
             known.map_or(row.state.is_present(), |known| record.version > known) && self.lacks_proof(record)

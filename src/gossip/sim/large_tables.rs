@@ -153,6 +153,19 @@ fn member_with_a_tombstone_returns_only_with_a_signed_record() {
 }
 
 #[test]
+fn member_that_has_lost_its_tombstone_gets_no_unsigned_record() {
+    let mut sim = signed_pool(3, 20_000);
+    let mut removed = host(&sim, 1, State::Pruned, 3600);
+    removed.id.generation -= 1;
+    let mut forged = host(&sim, 1, State::Failed, 0);
+    forge(&mut forged);
+    for row in [removed, Row { record: None, ..forged.clone() }, forged] {
+        push(&mut sim, vec![row]);
+    }
+    assert!(!has("host-1", Status::Failed)(sim.members(0)));
+}
+
+#[test]
 fn removed_members_have_their_own_limit_and_keep_no_host_out() {
     let mut sim = signed_pool(3, 10);
     for number in 0..30 {
