@@ -30,8 +30,24 @@ const CLIENT_WAIT: Duration = Duration::from_secs(20);
 
 /// Maximum size of the larger bodies that a server handles for other agents at once.
 const FORWARDED_BYTES_MAX: usize = 12 << 20;
-/// Time for which further ones wait. It is short, because an agent sends changes of health over the same connection.
-const FORWARDED_WAIT: Duration = Duration::from_secs(2);
+/// Time for which further ones wait. It is shorter, because an agent of 0.3.0 can fill its connection with them.
+const FORWARDED_WAIT: Duration = Duration::from_secs(8);
+
+impl Rooms {
+    pub fn new(create: fn() -> Room) -> Rooms {
+        Rooms { own: create(), remote: Mutex::default(), create }
+    }
+
+    pub fn remote(&self, datacenter: &str) -> Arc<Room> {
+        let mut rooms = lock(&self.remote);
+        rooms.get(datacenter).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let room = Arc::new((self.create)());
+            rooms.retain(|_, room| room.strong_count() > 0);
+            rooms.insert(datacenter.into(), Arc::downgrade(&room));
+            room
+        })
+    }
+}
 
 impl Room {
     pub fn for_clients() -> Room {
