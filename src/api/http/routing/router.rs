@@ -36,7 +36,11 @@ use crate::{
             reply::{header, recycle},
         },
         settings::Settings,
-        transport::{RequestBody, ResponseBody, large_bodies::Room, request_body},
+        transport::{
+            RequestBody, ResponseBody,
+            large_bodies::{Room, Rooms},
+            request_body,
+        },
     },
 };
 use lictor_catalog::{Caller, acl::DefaultPolicy, is_printable};
@@ -60,10 +64,10 @@ pub struct Router {
     api: Arc<Api>,
     /// Limits the number of request bodies that are handled at the same time.
     bodies: Semaphore,
-    /// The memory for large bodies of clients: for this datacenter, and for the others, which may be unreachable.
-    client_rooms: [Room; 2],
-    /// The memory for large bodies that other agents forward, divided in the same way.
-    agent_rooms: [Room; 2],
+    /// The memory for large bodies of clients.
+    client_rooms: Rooms,
+    /// The memory for large bodies that other agents forward.
+    agent_rooms: Rooms,
     rate_limiter: Arc<RateLimiter>,
     counters: Arc<Counters>,
 }
@@ -108,8 +112,8 @@ impl Router {
         let bodies_max = api.settings.load().limits.bodies_max;
         Router {
             bodies: Semaphore::new(bodies_max),
-            client_rooms: [Room::for_clients(), Room::for_clients()],
-            agent_rooms: [Room::for_agents(), Room::for_agents()],
+            client_rooms: Rooms::new(Room::for_clients),
+            agent_rooms: Rooms::new(Room::for_agents),
             rate_limiter,
             counters,
             api,
@@ -368,7 +372,15 @@ impl Router {
             let stream = Some(Stream::new(request.into_body()));
             return relay::handle(route, Call { stream, ..call }, sender, || forwardable).await;
         }
-        let room = self.room_for(route, &call, sender);
+        let rooms = if sender == Sender::Client { &self.client_rooms } else { &self.agent_rooms };
+        let remote = call
+            .query
+            .get("dc")
+            .filter(|name| *name != &**self.api.datacenter())
+            .map(|name| rooms.remote(name));
+        // Requests to this agent, such as the results of checks, never wait.
+        let room =
+            (route.answered_by != AnsweredBy::ThisAgent).then(|| remote.as_deref().unwrap_or(&rooms.own));
         match timeout_at(deadline, request_body::read_into(room, request, bytes_max, route.body.limit_name))
             .await
         {
@@ -392,13 +404,6 @@ impl Router {
                 Ok(Reply::from(error).last())
             }
         }
-    }
-
-    /// Returns the memory for which a large body waits. Requests to this agent, such as the results of checks, never wait.
-    fn room_for(&self, route: &Route, call: &Call, sender: Sender) -> Option<&Room> {
-        let rooms = if sender == Sender::Client { &self.client_rooms } else { &self.agent_rooms };
-        let is_remote = call.query.get("dc").is_some_and(|name| name != &**self.api.datacenter());
-        (route.answered_by != AnsweredBy::ThisAgent).then(|| &rooms[usize::from(is_remote)])
     }
 
     /// Returns an error if this client may not write, or if a rate limit is exceeded.

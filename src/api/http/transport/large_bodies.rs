@@ -2,7 +2,11 @@
 //!
 //! The backlog of a program therefore stays in that program, and neither fills the servers nor the connection to them.
 
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, Weak},
+    time::Duration,
+};
 
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
@@ -10,7 +14,16 @@ use tokio::{
 };
 
 use crate::http::response::HttpError;
+use lictor_io::mutex::lock;
 use lictor_rpc::ErrorKind;
+
+/// A [`Room`] for each datacenter, so that an unreachable one delays no writes to the others.
+pub struct Rooms {
+    pub own: Room,
+    /// The rooms of other datacenters. Each exists only while a request uses it.
+    remote: Mutex<BTreeMap<String, Weak<Room>>>,
+    create: fn() -> Room,
+}
 
 /// The memory for a group of large bodies.
 pub struct Room {
@@ -68,5 +81,20 @@ impl Room {
             _ => Err(HttpError::failed("Too many large writes at once, try again later")
                 .with_kind(ErrorKind::RateLimited)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn stuck_writes_delay_only_their_own_datacenter() {
+        let rooms = Rooms::new(Room::for_clients);
+        let frozen = rooms.remote("frozen");
+        let _stuck = frozen.bytes.acquire_many(CLIENT_BYTES_MAX as u32).await;
+        assert!(rooms.remote("frozen").reserve(1).await.is_err());
+        assert!(rooms.remote("healthy").reserve(1).await.is_ok());
+        assert!(rooms.own.reserve(1).await.is_ok());
     }
 }
