@@ -128,9 +128,13 @@ impl Connector {
         let Some((tls, config)) = self.tls.as_ref().zip(config) else {
             return Ok(Either::Left(stream));
         };
+        stream.probe_soon()?;
         // Boxed, so that waiting requests need no memory for a handshake.
         let stream = Box::pin(start_tls(stream, config, tls.server_name())).await;
         let stream = stream.map(|stream| Either::Right(Box::new(stream)));
+        if let Ok(stream) = &stream {
+            socket(stream).close_if_peer_dies()?;
+        }
         if let Some(reason) = stream.as_ref().ok().and_then(peer_certificate).and_then(|it| tls.refusal(it)) {
             let text = format!("the server {server} {reason}");
             return Err(match reason {

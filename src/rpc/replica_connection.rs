@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::{
     accept::Permission,
     call_error::CallError,
-    connect::{ConnectError, Connector, Stream},
+    connect::{ConnectError, Connector, Stream, socket},
     frame::{self, Frame, Opening},
     message::Handler,
     replica::{ReplicaPart, ReplicaRequest},
@@ -51,6 +51,7 @@ impl ReplicaStream {
         request: &ReplicaRequest,
     ) -> Result<ReplicaStream, CallError> {
         let send = async {
+            socket(&connection).probe_soon()?;
             connection.write_all(&OPENING).await?;
             frame::write(&mut connection, frame::REQUEST, encode(request)?).await
         };
@@ -58,6 +59,9 @@ impl ReplicaStream {
         let mut stream = ReplicaStream { connection, buffer: BytesMut::new(), server, datacenter_id: None };
         // The first part has no rows.
         stream.datacenter_id = stream.next().await?.datacenter_id;
+        socket(&stream.connection)
+            .close_if_peer_dies()
+            .map_err(|error| not_connected(server, error.into()))?;
         Ok(stream)
     }
 

@@ -108,6 +108,23 @@ impl Stream {
         }
     }
 
+    /// Probes a silent peer after a second, until [`Stream::close_if_peer_dies`] is called again. A caller that waits for a slow
+    /// program then notices quickly if its host is gone.
+    #[doc(hidden)]
+    pub fn probe_soon(&self) -> io::Result<()> {
+        let time = Duration::from_secs(1);
+        match &self.0 {
+            Kind::System(stream) => {
+                SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(time))
+            }
+            #[cfg(feature = "sim")]
+            Kind::Simulated(stream) => {
+                stream.set_probe_time(time);
+                Ok(())
+            }
+        }
+    }
+
     /// Lets the threads of an executor wait for this connection, instead of the calling one.
     ///
     /// # Errors

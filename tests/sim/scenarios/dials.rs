@@ -7,7 +7,7 @@ use crate::{
     site::{Site, servers, sleep},
 };
 
-scenarios![paused_servers_get_few_handshakes: 0..2, servers_without_a_quorum_get_few_handshakes: 0..2];
+scenarios![handshake_with_a_host_that_is_gone_ends_quickly, paused_servers_get_few_handshakes: 0..2, servers_without_a_quorum_get_few_handshakes: 0..2];
 
 /// Returns a client agent that has finished its start.
 fn client(oak: &Site) -> Site {
@@ -38,6 +38,20 @@ fn paused_servers_get_few_handshakes() {
     signal(&servers, "CONT");
     let count = recover(&servers[0], &ash) - before;
     assert!(count <= 3, "{count} connections");
+}
+
+fn handshake_with_a_host_that_is_gone_ends_quickly() {
+    let oak = Site::joined("oak", &[]);
+    let invitation = oak.invite(&["-uses=2"]);
+    let [mut ash, _fir] = ["ash", "fir"].map(|name| Site::joined(name, &[&invitation]));
+    sleep(5);
+    oak.agent.as_ref().unwrap().signal("STOP");
+    ash.restart();
+    sleep(1);
+    let sockets = tcp::open_dials(ash.address);
+    links().cut_off(oak.address, &[ash.address]);
+    sleep(5);
+    assert!(sockets > 0 && tcp::open_dials(ash.address) == 0, "{sockets} connections");
 }
 
 fn servers_without_a_quorum_get_few_handshakes() {

@@ -96,6 +96,14 @@ pub fn dials(from: impl Into<IpAddr>) -> u64 {
     DIALS.lock().unwrap().get(&from.into()).copied().unwrap_or(0)
 }
 
+/// Returns how many of these connections are still open at this address.
+pub fn open_dials(from: impl Into<IpAddr>) -> usize {
+    let from = from.into();
+    let is_open =
+        |[own, other]: &[End; 2]| own.address.ip() == from && other.address.port() == 8300 && !own.is_gone();
+    ALL.lock().unwrap().iter().filter(|connection| is_open(&connection.lock().unwrap().ends)).count()
+}
+
 /// Delivers the segments that are due, and ends the connections to dead hosts.
 pub(super) fn deliver() {
     BUSY.lock().unwrap().retain(|connection| {
