@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
@@ -26,7 +27,7 @@ use lictor_rpc::{CallError, ReplicaEnd, unpack_rows};
 const DIFFERS: &str = "the replica differs from the catalog of the servers, for example because their data directory was replaced";
 /// Larger batches are processed outside the runtime's worker threads. This is their size after compression.
 const INLINE_BYTES_MAX: usize = 8 << 10;
-/// Time after the end of a silence in which batches confirm nothing, because the network may have held them back.
+/// Least time after the end of a silence in which batches confirm nothing, because the network may have held them back.
 const BACKLOG_TIME: Duration = Duration::from_secs(1);
 
 /// Why this agent stopped receiving changes from a server.
@@ -56,8 +57,10 @@ impl Replica {
             retry.search.connected(server, &self.0.rpc);
         }
         let mut has_received = is_resumed;
+        let mut has_backlog = is_resumed;
         loop {
             let mut is_between_batches = has_received && parts.is_empty();
+            let was_drained = has_backlog && is_between_batches && stream.ready().now_or_never().is_none();
             let next = async {
                 stream.ready().await?;
                 is_between_batches = false;
@@ -67,6 +70,7 @@ impl Replica {
                 part = timeout(silence_max, next) => part.unwrap_or(Err(CallError::TimedOut)),
                 () = self.0.token.changed(token) => return Ok(()),
             };
+            has_backlog &= !was_drained || since.elapsed() < BACKLOG_TIME;
             if is_between_batches && matches!(part, Err(CallError::TimedOut)) {
                 retry.search.leave(server, &self.0.rpc);
                 self.blame(server);
@@ -96,7 +100,7 @@ impl Replica {
                 self.0.datacenters.send_replace(Some(datacenters));
             }
             let confirmed = Instant::now().checked_sub(Duration::from_millis(end.age_millis));
-            let confirmed = confirmed.filter(|_| !is_resumed || since.elapsed() >= BACKLOG_TIME);
+            let confirmed = confirmed.filter(|_| !has_backlog);
             let is_filtered = !end.scope.services.is_nil();
             let report_interval =
                 (end.report_millis > 0).then(|| Duration::from_millis(end.report_millis).min(SERVER_TIMEOUT));
