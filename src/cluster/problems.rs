@@ -68,7 +68,8 @@ fn shared(cluster: &Cluster) -> Vec<Problem> {
         problems.push(Problem::new(Code::ClockBehind, node));
     }
     let stall = cluster.raft().and_then(|raft| raft.stall());
-    let stall = stall.filter(|stall| !stall.is_slowness() || of_overloaded_servers(cluster).is_empty());
+    let is_overloaded = || of_overloaded_servers(cluster).iter().any(|problem| problem.node == *node);
+    let stall = stall.filter(|stall| !stall.is_slowness() || !is_overloaded());
     problems.extend(stall.map(|stall| Problem::with_text(Code::ServerStalled, node, stall.to_string())));
     if let Some(leader) = cluster.raft().and_then(|raft| raft.refused_leader()) {
         let text = format!(
