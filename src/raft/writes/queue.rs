@@ -3,7 +3,7 @@
 //! The queue has two shares. Each has its own limits, and a part of every entry. A command never overtakes an earlier one of its
 //! share, and callers rely on that:
 //!
-//! - Once a write to a node is confirmed, no earlier registration can still change that node.
+//! - Once a write to a node is confirmed, no earlier registration can still change that node. A transaction with keys can.
 //! - The next holder of a lock gets it only after the waiting writes of the former one, even if the session has ended before.
 //! - Tokens and hosts change in the order of their commands.
 
