@@ -86,7 +86,7 @@ pub async fn follow_servers(cluster: Arc<Cluster>) {
     let (mut members, own) = (cluster.members.clone(), &cluster.own_datacenter);
     let mut saved = own.stored.clone();
     let mut choice = ServerChoice::new(Affiliation { id: saved.id, foreign_id: saved.foreign_id }, now());
-    // Only an invited host can tell by TLS that a stored address still belongs to one of its servers.
+    // Only an invited host can verify by TLS that a stored address still belongs to one of its servers.
     let is_invited = cluster.rpc.connector().tls.as_ref().is_some_and(|tls| tls.is_invited());
     let stores_servers = is_invited && cluster.server().is_none();
     let mut stored =

@@ -258,7 +258,7 @@ impl Fetcher {
         matches!(response, Ok(HostResponse::Recorded))
     }
 
-    /// Returns whether this is one of so many client agents that their requests can overload the servers.
+    /// Returns whether this is a client agent in a datacenter that is large enough to overload its servers.
     pub fn is_in_fleet(&self) -> bool {
         !self.context.cluster.identity().server && self.context.cluster.member_count() >= FLEET_MEMBERS_MIN
     }

@@ -33,7 +33,7 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 const SAMPLE_MAX: usize = 256;
 /// Maximum number of tests at the same time.
 const TESTS_MAX: usize = 64;
-/// Time limit for one round of tests. A silent host counts as lacking the key until gossip finds that it has failed.
+/// Time limit for one round of tests. A host that accepts the connection and stays silent counts as lacking the key.
 const ROUND_WAIT: Duration = Duration::from_secs(1);
 
 impl KeyWait {

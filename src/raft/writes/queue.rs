@@ -50,7 +50,7 @@ pub struct Backlog {
     pub largest_writer: Option<Actor>,
 }
 
-/// The sender of a command. The programs of a host cannot take the room of its agent.
+/// The sender of a command. The programs of a host cannot use up the capacity of its agent.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
     Leader,
@@ -213,7 +213,7 @@ impl Share {
         fills_entry && self.waiting.front().is_some_and(|first| now >= first.since + BACKLOG_WAIT)
     }
 
-    /// Returns the host that needs the most room in entries, if that is over a tenth. The token is that of its largest command.
+    /// Returns the host that needs the most space in entries, if that is over a tenth. The token is that of its largest command.
     fn largest_writer(&self) -> Option<Actor> {
         let room = |usage: &Usage| usage.bytes.max(usage.commands * (BATCH_BYTES_MAX / BATCH_MAX));
         let total: usize = self.by_source.values().map(room).sum();

@@ -32,7 +32,7 @@ pub struct ReplicaDials {
     accepted: Option<ReplicaStream>,
     /// Whether a server has got a handshake since the last pause.
     has_connected: Arc<AtomicBool>,
-    /// Number of pauses after such rounds.
+    /// Number of failed rounds that have cost a handshake.
     retries: u32,
 }
 

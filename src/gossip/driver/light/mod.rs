@@ -71,7 +71,7 @@ struct Endpoint {
 const QUEUE_MAX: usize = 8;
 /// Longest time for which the agents do not see a new client agent. They see it sooner if the pool has doubled.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(20);
-/// A larger reply to a join is no refusal. It is decoded only while the table has no living server.
+/// Maximum size of a refusal. A larger reply to a join is decoded only while the table has no living server.
 const REFUSAL_BYTES_MAX: usize = 1024;
 const ROWS_PER_PUSH: usize = 500;
 

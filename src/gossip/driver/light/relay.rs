@@ -39,7 +39,7 @@ pub struct Relay {
     joined: Vec<u64>,
     /// The keys of the full members, each with the number of probes since its last packet.
     full: BTreeMap<u64, u32>,
-    /// Hashes of the news that were passed on.
+    /// Hashes of the updates that were passed on.
     seen: HashSet<u64>,
     rounds: u32,
 }
@@ -58,7 +58,7 @@ type Update = foca::Member<Id>;
 const NAME_PREFIX: &str = "light-";
 /// Time since the removal of a made-up host. A real member has only its tombstone by then.
 const DEPARTED_SECS: u32 = 3600;
-/// Maximum number of remembered news. Beyond it, all are forgotten.
+/// Maximum number of remembered updates. Beyond it, all are forgotten.
 const SEEN_MAX: usize = 1 << 20;
 
 impl Relay {
