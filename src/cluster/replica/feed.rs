@@ -262,6 +262,7 @@ impl Feed {
         let (datacenter_id, mut from) = (catalog.datacenter_id(), catalog.index());
         // The changes until this index were examined, and responses show one of them.
         let (mut examined, mut is_visible, mut reports) = (from, false, 0);
+        let mut has_rows = false;
         loop {
             let changed = self.0.source.subscribe(Topic::of_replicas());
             let catalog = self.0.source.catalog();
@@ -287,10 +288,13 @@ impl Feed {
                 continue;
             }
             let rows = self.rows_since(&catalog, examined);
+            has_rows |= rows.as_ref().is_none_or(|rows| !rows.is_empty());
             is_visible |= rows.is_none_or(|rows| !rows.iter().all(RowKey::is_only_index));
             examined = catalog.index();
             let interval = lock(&self.0.pace).interval(self.followers(), Instant::now()).min(REPORT_INTERVAL);
-            let next = sent + if is_visible { interval } else { interval.max(INDEX_INTERVAL) };
+            // Writes to other tables, such as keys, must not cost a further message for each follower.
+            let unseen_interval = if has_rows { INDEX_INTERVAL } else { REPORT_INTERVAL };
+            let next = sent + if is_visible { interval } else { interval.max(unseen_interval) };
             if Instant::now() < next {
                 // A visible change may follow sooner.
                 match is_visible {
@@ -310,6 +314,7 @@ impl Feed {
                         batch.report = reports;
                     }
                     (from, examined, is_visible) = (batch.indexes.index, batch.indexes.index, false);
+                    has_rows = false;
                     sent = Instant::now();
                     self.send(&batch, sent).await;
                 }

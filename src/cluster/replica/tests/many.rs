@@ -105,3 +105,28 @@ async fn reconnected_followers_share_batches_about_as_large_as_what_they_have_mi
     assert_eq!(batches.len(), 8);
     server.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn writes_to_other_tables_cause_no_further_batches() {
+    let server = Server::start().await;
+    let mut streams = connect(&server).await;
+    server.raft.propose(register(0, "passing")).await.unwrap().unwrap();
+    let mut batches = 0;
+    let count = async {
+        while streams[0].next().await.is_some() {
+            batches += 1;
+        }
+    };
+    let write = async {
+        for number in 1..=200 {
+            super::create_token(&server.raft, number, "").await;
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::select! {
+        () = count => {}
+        () = write => {}
+    }
+    assert_eq!(batches, 4, "the registration, and three reports in 10 s");
+    server.stop().await;
+}
