@@ -18,11 +18,15 @@ pub struct Search {
     pause: Duration,
     /// Time until which this server may recover before the replica leaves it.
     patient_until: Option<Instant>,
+    /// Since when there is a reason to move, and the random delay of that move. Many replicas get the same reason at once.
+    planned: Option<(Instant, Duration)>,
 }
 
 /// Time with each server if another one is unlikely to help: all announce that they have no leader, or pass on an outdated
 /// replica. Another datacenter may be unreachable for days.
 const LONG_PAUSE: Duration = Duration::from_secs(30);
+/// Factor for the delay of a move that only distributes the load. A server that has just returned has more urgent work.
+const BALANCE_FACTOR: u32 = 6;
 
 /// The server that a replica follows, after one of its batches.
 #[derive(Clone, Copy)]
@@ -49,6 +53,7 @@ impl Search {
         self.pause = servers.retry_pause(self.moves);
         self.moves = self.moves.saturating_add(1);
         self.patient_until = None;
+        self.planned = None;
         while self.tried.contains(&server)
             && let Some(refusing) = servers.server_except(&self.tried)
         {
@@ -57,12 +62,20 @@ impl Search {
     }
 
     /// Records that a silent server sends again. It gets time to find its leader, and to refute its failure in gossip.
-    pub fn resumed(&mut self, servers: &Client, now: Instant) {
-        self.patient_until.get_or_insert(now + REPLICA_LAG_MAX + servers.spread());
+    pub fn resumed(&mut self, now: Instant) {
+        self.patient_until.get_or_insert(now + REPLICA_LAG_MAX);
     }
 
     /// Returns whether the replica must connect to another server.
     pub fn must_leave(&mut self, followed: Followed, servers: &Client, now: Instant) -> bool {
+        let has_reason = self.has_reason_to_leave(followed, servers, now);
+        self.planned = has_reason.then(|| self.planned.unwrap_or_else(|| (now, servers.spread())));
+        let is_urgent = followed.is_lagging || !servers.has_server(followed.server);
+        let factor = if is_urgent { 1 } else { BALANCE_FACTOR };
+        self.planned.is_some_and(|(since, delay)| now >= since + delay * factor)
+    }
+
+    fn has_reason_to_leave(&mut self, followed: Followed, servers: &Client, now: Instant) -> bool {
         let Followed { server, since, preferred, is_lagging, is_direct } = followed;
         if !is_lagging {
             self.tried.clear();
@@ -78,7 +91,7 @@ impl Search {
         let mut lagging = if is_direct { servers.leaderless() } else { Vec::new() };
         lagging.push(server);
         lagging.iter().for_each(|other| self.leave(*other, servers));
-        let patient_until = *self.patient_until.get_or_insert(now + servers.spread());
+        let patient_until = *self.patient_until.get_or_insert(now);
         if now < patient_until {
             return false;
         }
@@ -190,6 +203,29 @@ mod tests {
     }
 
     #[test]
+    fn returning_server_does_not_get_all_replicas_at_once() {
+        fastrand::seed(1);
+        let all = [0, 1].map(|port| Address { name: "server".into(), address: ([10, 0, 0, 1], port).into() });
+        let server = all[0].address;
+        let since = Instant::now();
+        for (is_lagging, times) in [(false, [40, 70, 100]), (true, [40, 45, 50])] {
+            let followed = Followed { server, since, preferred: Some(server), is_lagging, is_direct: true };
+            let servers = table(1);
+            let mut searches = Vec::from_iter((0..100).map(|_| Search::default()));
+            let mut leaving_after = |secs| {
+                let now = since + Duration::from_secs(secs);
+                let decisions = searches.iter_mut().map(|search| search.must_leave(followed, &servers, now));
+                decisions.filter(|leaves| *leaves).count()
+            };
+            assert_eq!(leaving_after(0), 0);
+            servers.update(&all, 5000);
+            servers.server_failed(server);
+            let counts = times.map(leaving_after);
+            assert!(matches!(counts, [0, 35..=65, 100]), "{counts:?}");
+        }
+    }
+
+    #[test]
     fn server_that_gossip_misses_gets_time_only_once() {
         let servers = table(2);
         let server = ([10, 0, 0, 1], 9).into();
@@ -198,7 +234,7 @@ mod tests {
         let mut search = Search::default();
         assert!(search.must_leave(followed, &servers, since));
         for (now, expected) in [(since, false), (since + REPLICA_LAG_MAX, true)] {
-            search.resumed(&servers, now);
+            search.resumed(now);
             assert_eq!(search.must_leave(followed, &servers, now), expected);
         }
     }

@@ -52,7 +52,7 @@ impl Replica {
         let (server, since, mut silence_max) = (stream.server(), Instant::now(), SERVER_TIMEOUT);
         let preferred = self.0.rpc.preferred_server();
         if is_resumed {
-            retry.search.resumed(&self.0.rpc, since);
+            retry.search.resumed(since);
         } else {
             retry.search.connected(server, &self.0.rpc);
         }
