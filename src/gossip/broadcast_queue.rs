@@ -27,6 +27,8 @@ pub(crate) struct BroadcastQueue {
     queue: BTreeMap<Priority, (Topic, Vec<u8>)>,
     priorities: BTreeMap<Topic, Priority>,
     number: u64,
+    /// No item is smaller than this. Without it, each packet would search thousands of signed records for one that still fits.
+    item_bytes_min: usize,
 }
 
 /// Maximum number of items. Beyond it, the item that was sent most often is dropped; members find out what
@@ -51,6 +53,7 @@ impl BroadcastQueue {
 
     pub fn push(&mut self, topic: Topic, bytes: Vec<u8>) {
         self.number += 1;
+        self.item_bytes_min = self.item_bytes_min.min(bytes.len());
         let low_priority = !matches!(topic, Topic::Vote { .. } | Topic::Leave(_) | Topic::Force(_));
         let priority = Priority { low_priority, sent: 0, number: self.number };
         if let Some(old) = self.priorities.insert(topic, priority) {
@@ -69,18 +72,22 @@ impl BroadcastQueue {
     pub fn take(&mut self, mut bytes_left: usize, transmissions: u8) -> (Vec<Vec<u8>>, bool) {
         let mut taken = Vec::new();
         let mut has_more = false;
+        let mut smallest = usize::MAX;
         for (priority, (_, bytes)) in &self.queue {
+            smallest = smallest.min(bytes.len());
             if bytes.len() + 2 <= bytes_left {
                 bytes_left -= bytes.len() + 2;
                 taken.push(*priority);
             } else {
                 has_more = true;
-                // Most items are larger than this.
-                if bytes_left < 64 {
+                // Most items are larger than 64 bytes.
+                if bytes_left < 64.max(self.item_bytes_min + 2) {
+                    smallest = self.item_bytes_min;
                     break;
                 }
             }
         }
+        self.item_bytes_min = smallest;
         let items = taken.into_iter().filter_map(|priority| self.sent(priority, transmissions)).collect();
         (items, has_more)
     }
@@ -102,6 +109,17 @@ impl BroadcastQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn small_item_fills_the_rest_of_a_packet_behind_many_large_ones() {
+        let mut queue = BroadcastQueue::default();
+        (0..100).for_each(|key| queue.push(Topic::Record(key), vec![0; 500]));
+        let sizes = |queue: &mut BroadcastQueue| Vec::from_iter(queue.take(1200, 1).0.iter().map(Vec::len));
+        assert_eq!(sizes(&mut queue), [500, 500]);
+        queue.push(Topic::Query(1), vec![0; 100]);
+        queue.take(510, 1);
+        assert_eq!(sizes(&mut queue), [500, 500, 100]);
+    }
 
     #[test]
     fn new_items_are_sent_first_and_each_a_limited_number_of_times() {
