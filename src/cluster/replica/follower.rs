@@ -240,6 +240,11 @@ impl Replica {
         self.data().discards_rows = true;
     }
 
+    #[doc(hidden)]
+    pub fn is_of_light_host(&self) -> bool {
+        self.data().discards_rows
+    }
+
     /// Returns the published replica. It is empty until there is one.
     pub fn published(&self) -> &Published {
         &self.0.published

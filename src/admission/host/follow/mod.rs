@@ -108,7 +108,10 @@ const GOSSIP_WAIT: Duration = Duration::from_secs(1);
 pub async fn follow(context: Arc<Context>, keeper: Arc<Keeper>, joins: Joins) {
     let rejections = watch::Sender::new(());
     let pool = context.pool.clone();
-    let mut driver = context.driver("following the servers").every(STEADY).resting(PAUSE);
+    // Thousands of light hosts share a core in `benches/fleet`, so they skip most of their idle rounds.
+    let is_light = context.cluster.replica().is_some_and(|replica| replica.is_of_light_host());
+    let period = if is_light { SLOW } else { STEADY };
+    let mut driver = context.driver("following the servers").every(period).resting(PAUSE);
     driver = driver
         .on_change(pool.members())
         .on_change(keeper.hints.subscribe())
@@ -134,7 +137,11 @@ pub async fn follow(context: Arc<Context>, keeper: Arc<Keeper>, joins: Joins) {
             sleep(SLOW).await;
         }
     };
-    tokio::join!(driver.run(async move || follower.run_round().await), reports, pass_rejections);
+    let round = async move || match follower.run_round().await {
+        Run::Done if is_light && !follower.is_idle() => Run::Again(STEADY),
+        run => run,
+    };
+    tokio::join!(driver.run(round), reports, pass_rejections);
 }
 
 impl Follower {
@@ -190,6 +197,16 @@ impl Follower {
         self.forget_reinstated().await;
         self.apply().await;
         if self.pending.is_empty() { Run::Done } else { Run::Again(PAUSE) }
+    }
+
+    /// Returns whether this agent has the announced secrets, and no change of them is in progress.
+    fn is_idle(&self) -> bool {
+        let stored = self.fetcher.keeper.stored();
+        let settled = stored.secrets.as_ref().filter(|secrets| !secrets.rotation.is_running());
+        settled.is_some_and(|secrets| secrets.number >= self.announced.0)
+            && self.search_at.is_none()
+            && self.saving.is_none()
+            && self.pools.iter().all(|pool| pool.steps.is_done())
     }
 
     /// Sends a request, and acts on what the servers say about removals. A server that hangs does not delay that.
