@@ -22,6 +22,9 @@ from .fleet import Fleet
 
 SETTLE_SECS = 20
 IDLE_SECS = 30
+# Gossip is quiet once all servers together send less than this.
+QUIET_BYTES_PER_SEC = 30_000
+QUIET_WAIT_SECS = 900
 PAUSE_SECS = 12
 NO_QUORUM_SECS = 46
 # Shortest time for which dials are counted, from the start of an outage.
@@ -150,8 +153,16 @@ def boot(fleet: Fleet) -> Iterator[Figure]:
     yield Figure("servers' CPU time for each host", (cpu_secs(fleet.servers) - before) * 1e3 / conditions.hosts, "ms")
 
 
-def idle(fleet: Fleet) -> Iterator[Figure]:
+def is_gossip_quiet(fleet: Fleet) -> bool:
+    """Watches the servers for a while. After a start of all hosts, they may pass on the new records for minutes."""
+    before = fleet.metric(fleet.servers, "consul_memberlist_udp_sent") or 0
     time.sleep(SETTLE_SECS)
+    after = fleet.metric(fleet.servers, "consul_memberlist_udp_sent") or 0
+    return after - before < QUIET_BYTES_PER_SEC * SETTLE_SECS
+
+
+def idle(fleet: Fleet) -> Iterator[Figure]:
+    system.wait_for("quiet gossip", partial(is_gossip_quiet, fleet), secs=QUIET_WAIT_SECS)
     hosts = fleet.conditions.hosts
     of_servers = cpu_secs(fleet.servers)
     of_clients = cpu_secs(fleet.clients)
