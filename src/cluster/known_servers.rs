@@ -16,6 +16,7 @@ use super::{
     clock::now,
     server_choice::{Affiliation, ServerChoice, announced_id, is_foreign},
     server_member::server_members,
+    server_view::ServerView,
     state::Cluster,
     stored_servers::{Fleet, StoredServers},
 };
@@ -176,6 +177,12 @@ impl Cluster {
     /// Reports the ID of the datacenter to which this agent belongs. `None` until it knows one.
     pub fn datacenter_id(&self) -> watch::Receiver<Option<Uuid>> {
         self.own_datacenter.id.subscribe()
+    }
+
+    /// Returns the servers in the pool of this datacenter. Its users share the work of finding them among the members.
+    #[doc(hidden)]
+    pub fn server_view(&self) -> Arc<ServerView> {
+        self.server_view.clone()
     }
 
     /// Returns the servers of this datacenter that are alive, except this agent.

@@ -112,7 +112,7 @@ impl Cluster {
             );
             let cluster = Cluster {
                 identity,
-                server_view: ServerView::new(members.clone()),
+                server_view: ServerView::new(members.clone()).into(),
                 members,
                 role,
                 own_datacenter,

@@ -30,7 +30,7 @@ use lictor_rpc::Failure;
 pub struct Cluster {
     pub(super) identity: Arc<Identity>,
     pub(super) members: watch::Receiver<Members>,
-    pub(super) server_view: ServerView,
+    pub(super) server_view: Arc<ServerView>,
     pub(super) role: Role,
     pub(super) own_datacenter: OwnDatacenter,
     pub(super) rpc: rpc::Client,

@@ -90,6 +90,11 @@ impl fmt::Display for Progress {
 }
 
 impl Goal {
+    /// Returns whether the leader may have to wait for client agents.
+    pub(crate) fn concerns_clients(&self) -> bool {
+        self.is_rotating || !self.are_managed
+    }
+
     fn is_reached_by(self, member: &Member) -> bool {
         Progress::of(member) >= Some(Progress { number: self.number, stage: Stage::Complete })
     }
@@ -118,7 +123,7 @@ impl From<&SharedSecrets> for Goal {
 /// Returns the living members of a datacenter that the next change must wait for. While keys spread by gossip, these include
 /// the agents that could not fetch them: those with 0.1.0, and registered ones without an invitation.
 pub(crate) fn awaited_hosts(catalog: &Catalog, datacenter: &str, members: &Members, goal: Goal) -> Vec<Text> {
-    let may_matter = |member: &Member| member.is_server() || goal.is_rotating || !goal.are_managed;
+    let may_matter = |member: &Member| member.is_server() || goal.concerns_clients();
     let is_awaited = |member: &Member| match catalog.host_tokens(datacenter, &member.name).next() {
         Some(_) if member.is_server() || goal.is_rotating => !goal.is_reached_by(member),
         Some(_) => member.tag_or_empty("lictor") == "0.1.0",

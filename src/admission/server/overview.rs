@@ -61,7 +61,8 @@ pub struct ListedToken {
 /// Returns the hosts of this datacenter for which the leader waits.
 pub(crate) fn awaited(context: &Context, catalog: &Catalog, goal: Goal) -> Vec<Text> {
     let members = context.cluster.members().borrow().clone();
-    let mut hosts = awaited_hosts(catalog, context.datacenter(), &members, goal);
+    let candidates = if goal.concerns_clients() { &members } else { &context.cluster.server_view().get() };
+    let mut hosts = awaited_hosts(catalog, context.datacenter(), candidates, goal);
     if let Some(keeper) = &context.keeper {
         hosts.retain(|name| lock(&keeper.completed).get(&fold_key(name)) != Some(&goal.number));
         lock(&keeper.patience).skip_late(&mut hosts, &members, goal, now());

@@ -63,6 +63,7 @@ use super::{
     replica::{Feed, permitted_catalogs::PermittedCatalogs},
     router::Router,
     server_member::ServerAddresses,
+    server_view::ServerView,
     setup::Setup,
     tokens::resolver::TokenResolver,
 };
@@ -91,6 +92,7 @@ use transport::RaftTransport;
 pub struct Server {
     identity: Arc<Identity>,
     members: watch::Receiver<Members>,
+    server_view: ServerView,
     /// Client for requests to the other servers.
     rpc: rpc::Client,
     raft: Raft,
@@ -181,6 +183,7 @@ impl Server {
         let server = Server {
             identity: identity.clone(),
             members: members.clone(),
+            server_view: ServerView::new(members.clone()),
             rpc: rpc.clone(),
             tokens: TokenResolver::new(setup, Arc::new(raft.clone()), Some(router.clone())),
             datacenters: datacenters.clone(),

@@ -81,7 +81,7 @@ impl super::Server {
 
     /// Returns the name of the node with this ID, if gossip reports its server as failed.
     fn failed_node(&self, node_id: Uuid) -> Option<Text> {
-        let members = server_members(&self.members.borrow(), &self.identity.datacenter);
+        let members = server_members(&self.server_view.get(), &self.identity.datacenter);
         members.get(&node_id).filter(|member| member.status == Status::Failed)?;
         self.raft.catalog().node_by_id(node_id).map(|entry| entry.node().name.clone())
     }

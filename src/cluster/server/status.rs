@@ -47,7 +47,7 @@ impl Server {
 
     /// Returns the servers that were removed from the Raft configuration after a failure, and are still missing.
     pub(crate) fn lost_servers(&self) -> Vec<LostServer> {
-        let members = server_members(&self.members.borrow(), &self.identity.datacenter);
+        let members = server_members(&self.server_view.get(), &self.identity.datacenter);
         lost_servers(&self.raft.catalog(), &members)
     }
 
@@ -119,7 +119,7 @@ impl Server {
         };
         let health = self.health();
         let (wall_clock, now) = (clock::utc(), now());
-        let members = server_members(&self.members.borrow(), &self.identity.datacenter);
+        let members = server_members(&self.server_view.get(), &self.identity.datacenter);
         let status = |raft::Server { id, peer, votes }: raft::Server| {
             let health = health.get(&id);
             let (last_term, last_index) = health.map(|health| health.last_log).unwrap_or_default();

@@ -79,7 +79,7 @@ type Write = tokio::task::JoinHandle<Result<(), String>>;
 struct FollowedPool {
     kind: Kind,
     pool: Pool,
-    servers: ServerView,
+    servers: Arc<ServerView>,
     steps: Steps,
     tag: Option<Progress>,
     /// When the proofs end, after the protection was switched off.
@@ -123,7 +123,7 @@ pub async fn follow(context: Arc<Context>, keeper: Arc<Keeper>, joins: Joins) {
     if let Some(raft) = context.cluster.raft() {
         driver = driver.on(changes_of(raft, vec![Table::AgentsAuthority.topic(), Table::AclTokens.topic()]));
     }
-    let servers = ServerView::new(context.pool.members()).into();
+    let servers = context.cluster.server_view();
     let first_peers = context.cluster.raft().map(|raft| raft.peers()).unwrap_or_default();
     let fetcher =
         Fetcher { context: context.clone(), keeper, joins, first_peers, servers, primary_named_at: None };
@@ -155,7 +155,10 @@ impl Follower {
             Some(FollowedPool {
                 kind,
                 pool: pool?.clone(),
-                servers: ServerView::new(pool?.members()),
+                servers: match kind {
+                    Kind::Lan => fetcher.servers.clone(),
+                    Kind::Wan => ServerView::new(pool?.members()).into(),
+                },
                 steps,
                 tag: None,
                 proves_until: None,
