@@ -215,13 +215,13 @@ impl Share {
 
     /// Returns the host that needs the most space in entries, if that is over a tenth. The token is that of its largest command.
     fn largest_writer(&self) -> Option<Actor> {
-        let room = |usage: &Usage| usage.bytes.max(usage.commands * (BATCH_BYTES_MAX / BATCH_MAX));
-        let total: usize = self.by_source.values().map(room).sum();
-        let (source, usage) = self.by_source.iter().max_by_key(|(_, usage)| room(usage))?;
+        let weight = |usage: &Usage| usage.bytes.max(usage.commands * (BATCH_BYTES_MAX / BATCH_MAX));
+        let total: usize = self.by_source.values().map(weight).sum();
+        let (source, usage) = self.by_source.iter().max_by_key(|(_, usage)| weight(usage))?;
         let (Source::Agent(host) | Source::Programs(host)) = source else { return None };
         let own = self.waiting.iter().filter(|proposal| proposal.source == *source);
         let accessor = own.max_by_key(|proposal| proposal.bytes)?.accessor;
-        (room(usage) > total / 10).then(|| Actor { accessor, host: host.clone() })
+        (weight(usage) > total / 10).then(|| Actor { accessor, host: host.clone() })
     }
 }
 

@@ -106,7 +106,7 @@ fn health_overtakes_large_keys_and_status_names_their_writer() {
     fir.wait_for_status(Finished::is_success);
 }
 
-/// The burst is larger than the room of a host in the queue, and than that of the server for forwarded bodies.
+/// The burst is larger than the limit of a host in the queue, and than that of the server for forwarded bodies.
 fn burst_of_large_writes_waits_instead_of_failing() {
     let [oak, ash] = server_and_client();
     set_syncs(&oak, Syncs::Take(100));

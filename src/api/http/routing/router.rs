@@ -38,7 +38,7 @@ use crate::{
         settings::Settings,
         transport::{
             RequestBody, ResponseBody,
-            large_bodies::{Room, Rooms},
+            large_bodies::{BodyBudget, BodyBudgets},
             request_body,
         },
     },
@@ -65,9 +65,9 @@ pub struct Router {
     /// Limits the number of request bodies that are handled at the same time.
     bodies: Semaphore,
     /// The memory for large bodies of clients.
-    client_rooms: Rooms,
+    client_budgets: BodyBudgets,
     /// The memory for large bodies that other agents forward.
-    agent_rooms: Rooms,
+    agent_budgets: BodyBudgets,
     rate_limiter: Arc<RateLimiter>,
     counters: Arc<Counters>,
 }
@@ -112,8 +112,8 @@ impl Router {
         let bodies_max = api.settings.load().limits.bodies_max;
         Router {
             bodies: Semaphore::new(bodies_max),
-            client_rooms: Rooms::new(Room::for_clients),
-            agent_rooms: Rooms::new(Room::for_agents),
+            client_budgets: BodyBudgets::new(BodyBudget::for_clients),
+            agent_budgets: BodyBudgets::new(BodyBudget::for_agents),
             rate_limiter,
             counters,
             api,
@@ -372,19 +372,19 @@ impl Router {
             let stream = Some(Stream::new(request.into_body()));
             return relay::handle(route, Call { stream, ..call }, sender, || forwardable).await;
         }
-        let rooms = if sender == Sender::Client { &self.client_rooms } else { &self.agent_rooms };
+        let budgets = if sender == Sender::Client { &self.client_budgets } else { &self.agent_budgets };
         let remote = call
             .query
             .get("dc")
             .filter(|name| *name != &**self.api.datacenter())
-            .map(|name| rooms.remote(name));
+            .map(|name| budgets.remote(name));
         // Requests to this agent, such as the results of checks, never wait.
-        let room =
-            (route.answered_by != AnsweredBy::ThisAgent).then(|| remote.as_deref().unwrap_or(&rooms.own));
-        match timeout_at(deadline, request_body::read_into(room, request, bytes_max, route.body.limit_name))
+        let budget =
+            (route.answered_by != AnsweredBy::ThisAgent).then(|| remote.as_deref().unwrap_or(&budgets.own));
+        match timeout_at(deadline, request_body::read_into(budget, request, bytes_max, route.body.limit_name))
             .await
         {
-            Ok(Ok((body, _room))) => {
+            Ok(Ok((body, _permit))) => {
                 if let Some(audit) = audit {
                     audit.body.get_or_init(|| body.clone());
                 }

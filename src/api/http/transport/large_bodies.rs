@@ -1,4 +1,4 @@
-//! Limits the memory of large request bodies. A request waits for room while most of its body is still unread.
+//! Limits the memory of large request bodies. A request waits for a permit while most of its body is still unread.
 //!
 //! The backlog of a program therefore stays in that program, and neither fills the servers nor the connection to them.
 
@@ -17,16 +17,16 @@ use crate::http::response::HttpError;
 use lictor_io::mutex::lock;
 use lictor_rpc::ErrorKind;
 
-/// A [`Room`] for each datacenter, so that an unreachable one delays no writes to the others.
-pub struct Rooms {
-    pub own: Room,
-    /// The rooms of other datacenters. Each exists only while a request uses it.
-    remote: Mutex<BTreeMap<String, Weak<Room>>>,
-    create: fn() -> Room,
+/// A [`BodyBudget`] for each datacenter, so that an unreachable one delays no writes to the others.
+pub struct BodyBudgets {
+    pub own: BodyBudget,
+    /// The budgets of other datacenters. Each exists only while a request uses it.
+    remote: Mutex<BTreeMap<String, Weak<BodyBudget>>>,
+    create: fn() -> BodyBudget,
 }
 
 /// The memory for a group of large bodies.
-pub struct Room {
+pub struct BodyBudget {
     bytes: Semaphore,
     wait: Duration,
 }
@@ -46,29 +46,29 @@ const FORWARDED_BYTES_MAX: usize = 12 << 20;
 /// Time for which further ones wait. It is shorter, because an agent of 0.3.0 can fill its connection with them.
 const FORWARDED_WAIT: Duration = Duration::from_secs(8);
 
-impl Rooms {
-    pub fn new(create: fn() -> Room) -> Rooms {
-        Rooms { own: create(), remote: Mutex::default(), create }
+impl BodyBudgets {
+    pub fn new(create: fn() -> BodyBudget) -> BodyBudgets {
+        BodyBudgets { own: create(), remote: Mutex::default(), create }
     }
 
-    pub fn remote(&self, datacenter: &str) -> Arc<Room> {
-        let mut rooms = lock(&self.remote);
-        rooms.get(datacenter).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let room = Arc::new((self.create)());
-            rooms.retain(|_, room| room.strong_count() > 0);
-            rooms.insert(datacenter.into(), Arc::downgrade(&room));
-            room
+    pub fn remote(&self, datacenter: &str) -> Arc<BodyBudget> {
+        let mut budgets = lock(&self.remote);
+        budgets.get(datacenter).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let budget = Arc::new((self.create)());
+            budgets.retain(|_, budget| budget.strong_count() > 0);
+            budgets.insert(datacenter.into(), Arc::downgrade(&budget));
+            budget
         })
     }
 }
 
-impl Room {
-    pub fn for_clients() -> Room {
-        Room { bytes: Semaphore::new(CLIENT_BYTES_MAX), wait: CLIENT_WAIT }
+impl BodyBudget {
+    pub fn for_clients() -> BodyBudget {
+        BodyBudget { bytes: Semaphore::new(CLIENT_BYTES_MAX), wait: CLIENT_WAIT }
     }
 
-    pub fn for_agents() -> Room {
-        Room { bytes: Semaphore::new(FORWARDED_BYTES_MAX), wait: FORWARDED_WAIT }
+    pub fn for_agents() -> BodyBudget {
+        BodyBudget { bytes: Semaphore::new(FORWARDED_BYTES_MAX), wait: FORWARDED_WAIT }
     }
 
     /// Waits until a body of this size fits.
@@ -90,11 +90,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stuck_writes_delay_only_their_own_datacenter() {
-        let rooms = Rooms::new(Room::for_clients);
-        let frozen = rooms.remote("frozen");
+        let budgets = BodyBudgets::new(BodyBudget::for_clients);
+        let frozen = budgets.remote("frozen");
         let _stuck = frozen.bytes.acquire_many(CLIENT_BYTES_MAX as u32).await;
-        assert!(rooms.remote("frozen").reserve(1).await.is_err());
-        assert!(rooms.remote("healthy").reserve(1).await.is_ok());
-        assert!(rooms.own.reserve(1).await.is_ok());
+        assert!(budgets.remote("frozen").reserve(1).await.is_err());
+        assert!(budgets.remote("healthy").reserve(1).await.is_ok());
+        assert!(budgets.own.reserve(1).await.is_ok());
     }
 }

@@ -18,7 +18,7 @@ use hyper::{
 use tokio::{sync::SemaphorePermit, time::timeout};
 
 use super::{
-    large_bodies::{Room, SMALL_BYTES_MAX},
+    large_bodies::{BodyBudget, SMALL_BYTES_MAX},
     unread_body::SharedBody,
 };
 use crate::http::response::HttpError;
@@ -62,7 +62,7 @@ impl Body for RequestBody {
 /// The page to which the error for a large body refers.
 const LIMITS_URL: &str = "https://www.consul.io/docs/agent/config/config-files";
 
-/// Time in which a large body must grow by [`SMALL_BYTES_MAX`]. A slower client leaves its room to others until it has sent all.
+/// Time in which a large body must grow by [`SMALL_BYTES_MAX`]. A slower client gives up its permit until it has sent all.
 const STALL_WAIT: Duration = Duration::from_millis(250);
 
 /// Reads a whole body.
@@ -77,9 +77,9 @@ where
     Ok(read_into(None, request, bytes_max, see).await?.0)
 }
 
-/// Works like [`read`], but a large body waits for `room`. The caller holds the permit until the request is answered.
+/// Works like [`read`], but a large body waits until it fits into `budget`. The caller holds the permit until the request is answered.
 pub async fn read_into<'a, B>(
-    room: Option<&'a Room>,
+    budget: Option<&'a BodyBudget>,
     request: Request<B>,
     bytes_max: usize,
     see: &str,
@@ -94,11 +94,11 @@ where
     }
     let frames = pin!(Limited::new(request.into_body(), bytes_max));
     let mut reader = Reader { frames, body: BytesMut::new(), has_ended: false, bytes_max, see };
-    reader.read_beyond(if room.is_some() { SMALL_BYTES_MAX } else { usize::MAX }).await?;
-    let permit = match room.filter(|_| !reader.has_ended) {
-        Some(room) => {
+    reader.read_beyond(if budget.is_some() { SMALL_BYTES_MAX } else { usize::MAX }).await?;
+    let permit = match budget.filter(|_| !reader.has_ended) {
+        Some(budget) => {
             let expected = declared.map_or(bytes_max, |bytes| bytes as usize);
-            Some(Box::pin(reader.read_large(room, expected)).await?)
+            Some(Box::pin(reader.read_large(budget, expected)).await?)
         }
         None => None,
     };
@@ -136,13 +136,13 @@ impl<B: Body<Data = Bytes, Error: Into<AnyError>>> Reader<'_, B> {
         Ok(())
     }
 
-    /// Reads the rest once there is room for `expected` bytes.
+    /// Reads the rest once it has a permit for `expected` bytes.
     async fn read_large<'a>(
         &mut self,
-        room: &'a Room,
+        budget: &'a BodyBudget,
         expected: usize,
     ) -> Result<SemaphorePermit<'a>, HttpError> {
-        let mut permit = match room.reserve(expected).await {
+        let mut permit = match budget.reserve(expected).await {
             Ok(permit) => permit,
             Err(error) => {
                 // HTTP/2 closes a connection that keeps sending data for streams that were reset.
@@ -155,7 +155,7 @@ impl<B: Body<Data = Bytes, Error: Into<AnyError>>> Reader<'_, B> {
             else {
                 drop(permit);
                 self.read_beyond(usize::MAX).await?;
-                return room.reserve(self.body.len()).await;
+                return budget.reserve(self.body.len()).await;
             };
             result?;
         }
