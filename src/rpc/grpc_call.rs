@@ -19,8 +19,8 @@ pub async fn ping(sender: Sender) -> bool {
 }
 
 pub async fn unary(sender: Sender, path: &'static str, request: Bytes) -> Result<Bytes, Status> {
-    let (mut grpc, path) = (grpc(sender), PathAndQuery::from_static(path));
-    Ok(grpc.unary(Request::new(request), path, Encoded).await?.into_inner())
+    let path = PathAndQuery::from_static(path);
+    Ok(grpc(sender).unary(Request::new(request), path, Encoded).await?.into_inner())
 }
 
 pub async fn streaming(
@@ -28,8 +28,8 @@ pub async fn streaming(
     path: &'static str,
     request: impl Stream<Item = Bytes> + Send + 'static,
 ) -> Result<Streaming<Bytes>, Status> {
-    let (mut grpc, path) = (grpc(sender), PathAndQuery::from_static(path));
-    Ok(grpc.streaming(Request::new(request), path, Encoded).await?.into_inner())
+    let path = PathAndQuery::from_static(path);
+    Ok(grpc(sender).streaming(Request::new(request), path, Encoded).await?.into_inner())
 }
 
 fn grpc(sender: Sender) -> Grpc<Sender> {
