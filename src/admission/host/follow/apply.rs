@@ -101,7 +101,7 @@ impl Follower {
         }
         self.save().await;
 
-        let is_complete = has_keys && (!secrets.rotation.is_running() || self.has_followed(secrets));
+        let is_complete = has_keys && (!self.has_open_step(secrets) || self.has_followed(secrets));
         if !is_server {
             let completed = secrets.rotation.is_running().then_some(secrets.number);
             if (is_complete || completed.is_none()) && *self.completed.borrow() != completed {
@@ -148,7 +148,12 @@ impl Follower {
         tokens
     }
 
-    /// Returns whether this agent has completed the current step of a rotation.
+    /// Returns whether a rotation runs, and this agent has not reported its current step. Only client agents report.
+    pub(super) fn has_open_step(&self, secrets: &HostSecrets) -> bool {
+        secrets.rotation.is_running() && *self.completed.borrow() != Some(secrets.number)
+    }
+
+    /// Returns whether this agent has completed the current step of a rotation. It verifies a signature.
     fn has_followed(&self, secrets: &HostSecrets) -> bool {
         let Fetcher { context, keeper, .. } = &self.fetcher;
         let (stored, rotation) = (keeper.stored(), &secrets.rotation);

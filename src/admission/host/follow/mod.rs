@@ -202,10 +202,10 @@ impl Follower {
         if self.pending.is_empty() { Run::Done } else { Run::Again(PAUSE) }
     }
 
-    /// Returns whether this agent has the announced secrets, and no change of them is in progress.
+    /// Returns whether this agent has the announced secrets, and has completed their steps.
     fn is_idle(&self) -> bool {
         let stored = self.fetcher.keeper.stored();
-        let settled = stored.secrets.as_ref().filter(|secrets| !secrets.rotation.is_running());
+        let settled = stored.secrets.as_ref().filter(|secrets| !self.has_open_step(secrets));
         settled.is_some_and(|secrets| secrets.number >= self.announced.0)
             && self.search_at.is_none()
             && self.saving.is_none()
