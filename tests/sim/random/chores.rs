@@ -6,7 +6,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use fastrand::Rng;
 use serde_json::json;
 
-use super::undo::Mistakes;
+use super::{large_keys::LargeKeys, undo::Mistakes};
 use crate::{
     api::Api,
     recorded::{Recorded, SERVICES, SLICES, container, service, slice},
@@ -32,6 +32,8 @@ pub enum Chore {
     Sources { recorded: Recorded, pods: usize, has_container: bool },
     /// An operator deletes a tree of keys.
     Mistakes(Mistakes),
+    /// A program rewrites a large key.
+    LargeKeys(LargeKeys),
 }
 
 const KEYRING: &str = "/v1/operator/keyring";
@@ -108,6 +110,7 @@ impl Chore {
             }
             Chore::Rotation { .. } => {}
             Chore::Mistakes(mistakes) => mistakes.step(random),
+            Chore::LargeKeys(keys) => keys.step(random),
             Chore::Removal { agents, is_removed, .. } => {
                 *is_removed =
                     *is_removed || agents[random.usize(..agents.len())].send("DELETE", STRAY, "").is_ok();
@@ -130,6 +133,7 @@ impl Chore {
     pub fn finish(&mut self, world: &mut World) {
         match self {
             Chore::Mistakes(mistakes) => mistakes.finish(world),
+            Chore::LargeKeys(keys) => keys.finish(world),
             Chore::Rotation { command, former_token } => {
                 let finished = command.finish(ROTATION_TIME);
                 if !finished.is_success() {

@@ -15,6 +15,7 @@ mod fault;
 mod followers;
 pub mod health_history;
 mod knowledge;
+mod large_keys;
 mod model;
 mod parents;
 mod policy;
@@ -65,6 +66,7 @@ scenarios![
     reboot_beside_fault: small::REBOOT_SEEDS,
     beside_a_double: 0..4,
     restore_under_locks: 0..2,
+    overload: 0..2,
 ];
 
 const TWO_DATACENTERS: &[Size] = &[(3, 2), (3, 1)];
@@ -152,5 +154,19 @@ fn restore_under_locks() {
         let agents = trial.world.agents([PRIMARY, "dc2"][seed() as usize % 2]);
         let fault = Fault::RestoreWritten(agents[random.usize(..agents.len())]);
         trial.go_through(&[fault], random);
+    });
+}
+
+/// Bursts of large writes meet slow servers that lose their leader, or a storm.
+fn overload() {
+    let mut random = Rng::with_seed(seed());
+    let setup = Setup { has_large_keys: true, ..Setup::select(&mut random, &[(3, 1)], true) };
+    Trial::run(&setup, |trial| {
+        let leader = trial.world.leader(PRIMARY);
+        let faults = match seed() % 2 {
+            0 => vec![Fault::Kill(vec![leader]), Fault::SlowDisk(trial.world.others(&[leader]), 100)],
+            _ => vec![Fault::Storm(random.usize(5..10))],
+        };
+        trial.go_through(&faults, random);
     });
 }

@@ -39,6 +39,7 @@ pub struct Setup {
     pub has_early_image: bool,
     pub double: Option<Double>,
     pub has_reloads: bool,
+    pub has_large_keys: bool,
     pub changes_key: bool,
     pub removes_host: bool,
     pub rotates: bool,

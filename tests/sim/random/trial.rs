@@ -16,6 +16,7 @@ use super::{
     fault::Fault,
     followers::{Follower, check_followers},
     health_history::check_histories,
+    large_keys::LargeKeys,
     model::{LIMIT, Suspension},
     parents::check_parents,
     policy, records, repeats, replicas, reports,
@@ -111,6 +112,7 @@ impl Trial<'_> {
             suspensions.push(Suspension::KeysChange);
         }
         self.chores.extend(self.setup.has_records.then(|| Chore::Mistakes(Mistakes::new(self.world))));
+        self.chores.extend(self.setup.has_large_keys.then(|| Chore::LargeKeys(LargeKeys::new(self.world))));
         let goes_back = faults.iter().any(|fault| matches!(fault, Fault::RollBack(hosts) if hosts.len() > 1));
         if Exception::RepeatedSerials.excuses(goes_back) {
             self.secondary.allow_repeated_serials();
