@@ -15,6 +15,7 @@ mod writes;
 mod containers;
 mod crash_recovery;
 mod external_database;
+mod fleet_benchmark;
 mod full_disk;
 mod hanging_disk;
 mod hosts;
