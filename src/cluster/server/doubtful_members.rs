@@ -39,3 +39,44 @@ impl DoubtfulMembers {
         &self.names
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use lictor_catalog::{AclRow, AclWrite, Command, HostIdentity, Secret, Token};
+    use lictor_gossip::{Member, Status};
+
+    #[test]
+    fn unchanged_member_is_doubtful_once_its_host_is_removed() {
+        let address = ([10, 0, 0, 1], 8301).into();
+        let member = Member {
+            name: "ash".into(),
+            address,
+            status: Status::Alive,
+            tags: Arc::default(),
+            generation: 1,
+        };
+        let members = Members::unit("ash".into(), member.into());
+        let mut catalog = Catalog::default();
+        let mut doubtful = DoubtfulMembers::default();
+        for is_removed in [false, true] {
+            let host = HostIdentity {
+                node: "ash".into(),
+                datacenter: "dc1".into(),
+                is_removed,
+                ..Default::default()
+            };
+            let token = Token {
+                accessor: Uuid::max(),
+                secret: Secret("s".into()),
+                host: Some(host.into()),
+                ..Token::default()
+            };
+            let rows = vec![AclRow::Token(token.into())];
+            catalog.apply(Command::Acl(AclWrite::Copy { deleted: Vec::new(), rows })).0.unwrap();
+            assert_eq!(doubtful.follow(&members, &catalog, "dc1").len(), usize::from(is_removed));
+        }
+    }
+}

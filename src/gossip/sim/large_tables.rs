@@ -105,6 +105,19 @@ fn restarted_member_receives_one_table_and_verifies_the_servers_first() {
 }
 
 #[test]
+fn servers_and_failed_hosts_at_the_end_of_a_table_are_verified_first() {
+    let mut sim = signed_pool(3, 20_000);
+    let mut rows = Vec::from_iter((0..200).map(|number| host(&sim, number, State::Alive, 0)));
+    rows[198].state = State::Failed;
+    let Row { id, record: Some(server), .. } = &mut rows[199] else { unreachable!() };
+    Arc::make_mut(&mut server.tags).insert("role".into(), "consul".into());
+    sim.nodes[0].prover.control().sign(id, server);
+    push(&mut sim, rows);
+    let is_listed = |name: &str| sim.members(0).values().any(|member| *member.name == *name);
+    assert_eq!(["host-197", "host-198", "host-199"].map(is_listed), [false, true, true]);
+}
+
+#[test]
 fn waiting_records_are_neither_listed_nor_passed_on() {
     let mut sim = signed_pool(3, 20_000);
     let mut rows = Vec::from_iter((0..200).map(|number| host(&sim, number, State::Alive, 0)));

@@ -145,3 +145,33 @@ async fn connect(
     }
     Ok(stream)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_server_keeps_its_request_in_the_next_round() {
+        let client = Client::new(Default::default(), Default::default());
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = listener.local_addr().unwrap();
+        let (respond, response) = tokio::sync::oneshot::channel();
+        let mut dials = ReplicaDials::default();
+        dials.open.insert(server, Box::pin(async { response.await.unwrap() }));
+        assert!(dials.ask(&client, server).await.is_err());
+        assert!(!respond.is_closed(), "the request was replaced");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_rounds_with_a_handshake_get_the_long_pauses() {
+        let client = Client::new(Default::default(), Default::default());
+        client.update(&[], 5000);
+        let mut dials = ReplicaDials::default();
+        for (has_connected, secs) in [(true, 3..12), (false, 1..2), (true, 7..23), (true, 15..46)] {
+            dials.has_connected.store(has_connected, Relaxed);
+            let start = Instant::now();
+            dials.pause(&client, Duration::from_secs(1)).await;
+            assert!(secs.contains(&start.elapsed().as_secs()), "{:?} is not in {secs:?}", start.elapsed());
+        }
+    }
+}

@@ -408,7 +408,8 @@ async fn overloaded_server_postpones_a_handshake_and_gets_no_other_for_a_while()
     let mut server =
         Server::bind((HERE, 0).into()).unwrap().with_tls(agent_tls(incoming(authority.identity(SERVER))));
     server.acceptor.turns = crate::turns::Turns::none();
-    let running = Running::start_server(server, &Memory::new(), Limits::default());
+    let memory = Memory::new();
+    let running = Running::start_server(server, &memory, Limits::default());
     let client = client_with_tls(&[], Some(agent_tls(check_name(authority.identity(CLIENT)))));
     client.update(&[Address { name: "oak".into(), address: running.address }], 60_000);
     let errors = [
@@ -420,6 +421,10 @@ async fn overloaded_server_postpones_a_handshake_and_gets_no_other_for_a_while()
         assert!(error.to_string().contains("is overloaded"), "{error}");
     }
     assert_eq!((running.counters.postponed.get(), running.counters.handshakes.get()), (1, 0));
+
+    memory.servers.lock().unwrap().push(HERE);
+    let peer = client_with_tls(&[], Some(agent_tls(check_name(authority.identity(SERVER)))));
+    peer.describe(running.address).await.expect("another server never waits");
     running.stop().await;
 }
 

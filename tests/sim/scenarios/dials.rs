@@ -5,9 +5,15 @@ use serde_json::json;
 use crate::{
     simulator::{links::links, tcp},
     site::{Site, servers, sleep},
+    support::wait_for,
 };
 
-scenarios![handshake_with_a_host_that_is_gone_ends_quickly, paused_servers_get_few_handshakes: 0..2, servers_without_a_quorum_get_few_handshakes: 0..2];
+scenarios![
+    handshake_with_a_host_that_is_gone_ends_quickly,
+    paused_servers_get_few_handshakes: 0..2,
+    servers_without_a_quorum_get_few_handshakes: 0..2,
+    delayed_batches_do_not_confirm_a_replica,
+];
 
 /// Returns a client agent that has finished its start.
 fn client(oak: &Site) -> Site {
@@ -64,4 +70,33 @@ fn servers_without_a_quorum_get_few_handshakes() {
     links().heal();
     let count = recover(&servers[0], &ash) - before;
     assert!(count <= 3, "{count} connections");
+}
+
+/// The server is frozen when the link returns, so the agent gets only what the network has held back.
+fn delayed_batches_do_not_confirm_a_replica() {
+    let servers = [Site::joined("oak", &[])];
+    let oak = &servers[0];
+    let ash = client(oak);
+    let age_secs = || -> f64 {
+        let metrics = ash.request(&oak.token("admin"), "GET", "/v1/agent/metrics?format=prometheus", "").1;
+        let line = metrics.lines().find(|line| line.starts_with("lictor_replica_age")).expect(&metrics);
+        line.rsplit(' ').next().unwrap().parse().unwrap()
+    };
+    assert!(age_secs() < 4.0);
+    links().blocked_ports.insert((ash.address.into(), 8300));
+    sleep(3);
+    oak.administer("/v1/catalog/register", &json!({"Node": "late", "Address": "192.0.2.2"}));
+    sleep(5);
+    signal(&servers, "STOP");
+    links().heal();
+    wait_for(
+        "the delayed batch",
+        || (ash.resolve("late.node.consul.") == ["192.0.2.2"]).then_some(()),
+        || ash.log(),
+    );
+    assert!(age_secs() >= 8.0, "{} s", age_secs());
+
+    signal(&servers, "CONT");
+    recover(oak, &ash);
+    assert!(age_secs() < 4.0);
 }
