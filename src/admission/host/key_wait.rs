@@ -28,7 +28,7 @@ pub(super) struct KeyWait {
 }
 
 /// Longest time for which a new gossip key is not used, because many hosts lack it.
-const WAIT_MAX: Duration = Duration::from_secs(120);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(120);
 /// Maximum number of hosts that a server tests for a new gossip key. In a larger pool, it chooses them at random.
 const SAMPLE_MAX: usize = 256;
 /// Maximum number of tests at the same time.
@@ -64,7 +64,7 @@ impl KeyWait {
             SAMPLE_MAX - self.sample.len(),
         );
         self.sample.extend(added);
-        self.is_waiting = timeout(ROUND_WAIT, self.have_enough(pool, key)).await != Ok(true);
+        self.is_waiting = timeout(ROUND_WAIT, self.have_enough(pool, key, was_waiting)).await != Ok(true);
         if self.is_waiting && !was_waiting {
             tracing::info!(
                 "many hosts lack the new gossip key, so the old one stays in use for up to two minutes"
@@ -75,14 +75,15 @@ impl KeyWait {
         delay.map(|delay| self.deadline.min(now() + delay))
     }
 
-    /// Returns whether enough hosts have the key, as soon as that is known.
-    async fn have_enough(&mut self, pool: &Pool, key: Key) -> bool {
+    /// Returns whether enough hosts have the key, as soon as that is known. A wait that has begun needs all of them, because
+    /// slow servers would otherwise cut off the last tenth.
+    async fn have_enough(&mut self, pool: &Pool, key: Key, needs_all: bool) -> bool {
         let mut open = Vec::from_iter(&self.sample - &self.confirmed);
         fastrand::shuffle(&mut open);
         let mut lacking = open.len();
         let tests = Vec::from_iter(open.into_iter().map(|host| confirm(pool.clone(), host, key.clone())));
         let mut tests = stream::iter(tests).buffer_unordered(TESTS_MAX);
-        while are_too_many(lacking, self.sample.len()) {
+        while needs_all && lacking > 0 || are_too_many(lacking, self.sample.len()) {
             let Some(confirmed) = tests.next().await else { return false };
             lacking -= usize::from(confirmed.is_some());
             self.confirmed.extend(confirmed);

@@ -186,6 +186,11 @@ fn change_waits_for_three_late_hosts_of_a_secondary_datacenter() {
     watch_name(&all, WEB, &all, 20);
     assert_eq!(far.keys("local")[0], former);
 
+    // A wait that has begun also covers the last host.
+    links().without_new_connections.retain(|(host, _)| *host == ivy.address);
+    watch_name(&all, WEB, &all, 30);
+    assert_eq!(far.keys("local")[0], former);
+
     links().without_new_connections.clear();
     watch_name(&all, WEB, &all, 35);
     assert!(all.iter().all(|site| !site.keys("local").contains(&former)));
