@@ -48,7 +48,15 @@ pub struct PrimaryUnreachable {
 /// The gossip tag of a restored server that has seen the original ones, and has not been ordered to take over.
 pub(crate) const HOLD_TAG: &str = "lictor_hold";
 
+/// Number of members from which client agents spare slow servers: they ask only one, and fetch keys before certificates.
+const FLEET_MEMBERS_MIN: usize = 32;
+
 impl Context {
+    /// Returns whether this is a client agent in a datacenter that is large enough to overload its servers.
+    pub(crate) fn is_in_fleet(&self) -> bool {
+        !self.cluster.identity().server && self.cluster.member_count() >= FLEET_MEMBERS_MIN
+    }
+
     /// Returns the name of the datacenter of this agent.
     pub(crate) fn datacenter(&self) -> &Text {
         &self.cluster.identity().datacenter

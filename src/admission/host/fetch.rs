@@ -76,9 +76,6 @@ const RESOLVE_WAIT: Duration = Duration::from_secs(2);
 /// Maximum number of servers that are asked at once. If there are more, each attempt chooses others.
 const CANDIDATES_MAX: usize = 12;
 
-/// Number of members from which a client agent does not ask all servers only because one is slow.
-const FLEET_MEMBERS_MIN: usize = 32;
-
 const NO_TRUST: &str = "if the servers were replaced or rotated, copy keys/ca.pem from the host on which `lictor rotate` or `lictor init -restore` ran, and run `sudo lictor rejoin ADDRESS`";
 
 impl Fetcher {
@@ -103,7 +100,7 @@ impl Fetcher {
         } else if let Some(server) = self.current_servers().into_iter().next().filter(|_| !asks_all) {
             let answer = self.ask(server, request, true).await;
             // The others are probably just as busy. The next attempt chooses a server again.
-            if self.is_in_fleet() && matches!(answer.status.secrets, Err(NoSecrets::Unavailable(_))) {
+            if self.context.is_in_fleet() && matches!(answer.status.secrets, Err(NoSecrets::Unavailable(_))) {
                 return (vec![answer], asked);
             }
             answers.push(answer);
@@ -256,11 +253,6 @@ impl Fetcher {
             .limit(server, self.send((server, Kind::Lan), request, &mut Evidence::default()))
             .await;
         matches!(response, Ok(HostResponse::Recorded))
-    }
-
-    /// Returns whether this is a client agent in a datacenter that is large enough to overload its servers.
-    pub fn is_in_fleet(&self) -> bool {
-        !self.context.cluster.identity().server && self.context.cluster.member_count() >= FLEET_MEMBERS_MIN
     }
 
     /// Returns a request that only identifies this host.

@@ -16,6 +16,7 @@ use crate::{
 scenarios![
     rotation_replaces_all_secrets_without_a_pause,
     client_agent_reports_by_gossip_only_if_it_misses_the_leader,
+    hosts_of_a_fleet_fetch_the_key_before_their_certificates,
     rotation_keeps_hosts_that_cannot_connect_for_a_minute,
     privileged_tokens_and_auth_methods_end_unless_they_are_kept,
     hosts_that_were_off_catch_up_or_say_what_they_need,
@@ -183,6 +184,21 @@ fn client_agent_reports_by_gossip_only_if_it_misses_the_leader() {
     assert!(command.has_ended(), "the leader waits for a report");
     command.finish(DEADLINE).success();
     assert!(used_gossip && !has_tag(&ivy));
+}
+
+fn hosts_of_a_fleet_fetch_the_key_before_their_certificates() {
+    let oak = Site::joined("oak", &[]);
+    let invitation = oak.invite(&["-uses=31"]);
+    let hosts =
+        Vec::from_iter((0..31).map(|number| Site::joined(format!("ash-{number}").leak(), &[&invitation])));
+    sleep(15);
+    oak.run(&["rotate", "-yes"]).success();
+    for log in hosts.iter().map(Site::log) {
+        let (_, replacement) = log.split_once("step=Replace").expect(&log);
+        let (before, _) = replacement.split_once("received a certificate").expect(&log);
+        // The first change adds the key, and the second one uses it.
+        assert!(before.matches("changed the gossip keyring").count() >= 2, "{replacement}");
+    }
 }
 
 fn rotation_keeps_hosts_that_cannot_connect_for_a_minute() {

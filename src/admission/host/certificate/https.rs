@@ -9,6 +9,7 @@ use x509_parser::extensions::GeneralName;
 use super::{
     renewal::{Certificate, Held, Messages, Retries, Source, WRONG_CLOCK_PAUSE},
     signing::{ask_servers, is_due, now_secs, parse_new},
+    turn::wait_for_turn,
 };
 use crate::{
     authority::{HTTPS_CERTIFICATE_SECS, sign_https},
@@ -124,6 +125,9 @@ impl Source for Https {
             if timeout(SLOW, changes.changed()).await.is_ok() {
                 is_current = keeper.has_current_issuer(certificate);
             }
+        }
+        if !is_current {
+            wait_for_turn(context, keeper).await;
         }
     }
 

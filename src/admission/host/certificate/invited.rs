@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     renewal::{Certificate, Held, Messages, Retries, Source, WRONG_CLOCK_PAUSE},
     signing::{ask_servers, is_due, now_secs, parse_new},
+    turn::wait_for_turn,
 };
 use crate::{
     authority::{HOST_CERTIFICATE_SECS, sign_host},
@@ -110,6 +111,9 @@ impl Source for Invited {
             if timeout(CHECK_INTERVAL, changes.changed()).await.is_ok() {
                 is_current = keeper.has_current_certificate();
             }
+        }
+        if !is_current {
+            wait_for_turn(context, keeper).await;
         }
     }
 

@@ -8,6 +8,7 @@ mod https;
 mod invited;
 mod renewal;
 mod signing;
+mod turn;
 
 pub use auto_encrypt::{AutoEncrypt, agent_id};
 pub use https::Https;

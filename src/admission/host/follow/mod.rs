@@ -252,7 +252,7 @@ impl Follower {
         let inquiry = self.inquiry(is_rejected);
         let is_lost = self.asked_at.is_none() || self.is_lost();
         // Servers test late hosts with the new key. That must not make a fleet skip its pauses.
-        let expects_key = is_behind && self.fetcher.is_in_fleet();
+        let expects_key = is_behind && self.fetcher.context.is_in_fleet();
         let is_alarmed = self.has_unreadable_packets() && !expects_key || is_rejected && inquiry.is_some();
         let needs_secrets = is_behind || is_lost;
         let is_urgent = needs_secrets || inquiry.is_some();
