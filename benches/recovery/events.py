@@ -154,7 +154,7 @@ def boot(fleet: Fleet) -> Iterator[Figure]:
 
 
 def is_gossip_quiet(fleet: Fleet) -> bool:
-    """Watches the servers for a while. After a start of all hosts, they may pass on the new records for minutes."""
+    """Returns whether the servers send little gossip. After a boot, they may pass on new records for minutes."""
     before = fleet.metric(fleet.servers, "consul_memberlist_udp_sent") or 0
     time.sleep(SETTLE_SECS)
     after = fleet.metric(fleet.servers, "consul_memberlist_udp_sent") or 0

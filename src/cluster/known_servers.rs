@@ -179,7 +179,7 @@ impl Cluster {
         self.own_datacenter.id.subscribe()
     }
 
-    /// Returns the servers in the pool of this datacenter. Its users share the work of finding them among the members.
+    /// Returns the shared view of the servers in this datacenter, so that callers need not scan all members.
     #[doc(hidden)]
     pub fn server_view(&self) -> Arc<ServerView> {
         self.server_view.clone()

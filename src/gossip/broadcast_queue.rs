@@ -27,7 +27,7 @@ pub(crate) struct BroadcastQueue {
     queue: BTreeMap<Priority, (Topic, Vec<u8>)>,
     priorities: BTreeMap<Topic, Priority>,
     number: u64,
-    /// No item is smaller than this. Without it, each packet would search thousands of signed records for one that still fits.
+    /// Lower bound for the size of the queued items. A packet with less free space needs no further search of the queue.
     item_bytes_min: usize,
 }
 

@@ -18,7 +18,7 @@ pub struct Search {
     pause: Duration,
     /// Time until which this server may recover before the replica leaves it.
     patient_until: Option<Instant>,
-    /// Since when there is a reason to move, and the random delay of that move. Many replicas get the same reason at once.
+    /// Time at which a move was planned, and its random delay. The delay keeps many replicas from moving at once.
     planned: Option<(Instant, Duration)>,
 }
 
