@@ -185,6 +185,8 @@ impl MemberReconciler {
         let is_written_as_failed = catalog.node(key).is_some_and(|entry| !is_healthy(entry));
         let state = match (member.status, former) {
             _ if *key == self.own_key => None,
+            // After a partition, the newer tags of a member can arrive before the news that it lives.
+            (gossip::Status::Failed, Some(State::Doubted { has_left: false, .. })) => former,
             (gossip::Status::Failed, _) => Some(State::Failed),
             (gossip::Status::Left, _) => Some(State::Left),
             // The member may still fail or leave, which decides what to write.

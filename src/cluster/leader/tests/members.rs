@@ -570,6 +570,9 @@ fn new_leader_doubts_failures_that_the_previous_leader_did_not_write() {
     world.reconciler.take_over(&world.members, &world.catalog, world.now);
     assert_eq!((world.recheck_all(), world.count("+"), world.count("-")), (0, 4, 1));
     world.set("ash", MemberStatus::Alive);
+    // A newer record is no new failure.
+    Arc::make_mut(world.members.get_mut("fir").unwrap()).generation += 1;
+    world.reconciler.follow(&world.members, &world.catalog, world.now);
     world.after(14).settle();
     assert_eq!((world.count("+"), world.reconciler.due()), (4, Some(world.now + Duration::from_secs(1))));
     world.after(1).settle();
