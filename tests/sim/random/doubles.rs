@@ -74,11 +74,13 @@ pub fn start(site: &mut Site) {
 /// Runs the image of the first server, which cannot verify the others after a rotation. They must keep working and report it.
 /// Then follows the advice of that problem.
 pub fn run_image_until_reported(world: &mut World) {
-    // With other ports, the judges treat this host as dead, and apply all rules to the other hosts.
+    // The judges treat this host as dead, and apply all rules to the other hosts.
     Exception::HasOlderData.count();
     let folder = world.hosts[0].folder.to_path_buf();
     let mut agent = world.cli(0, &["agent", "-http-port=18500", "-dns-port=18600", "-grpc-port=18502"]);
+    let dead = world.network.machine(0).agent.lock().unwrap().clone();
     let image = Process::start(agent.arg("-config-dir").arg(&folder));
+    *world.network.machine(0).agent.lock().unwrap() = dead;
     let witness = world.servers(PRIMARY)[1];
     world.wait("the report of the image", |world| {
         sleep(2);
