@@ -5,7 +5,7 @@ use std::{net::IpAddr, path::PathBuf, sync::Arc};
 use uuid::Uuid;
 
 use crate::host::Keeper;
-use lictor_catalog::{Rotation, Secret, Text, fold_key};
+use lictor_catalog::{Rotation, Secret, Subscribe, Text, fold_key};
 use lictor_cluster::{Cluster, DatacenterError};
 use lictor_gossip::{DATACENTER_ID, Member, Members, Operation, Pool, PoolEnded, Status};
 use lictor_io::{driver::Driver, net::tls::Tls};
@@ -82,13 +82,28 @@ impl Context {
     }
 
     pub(crate) fn is_in_primary(&self) -> bool {
-        self.cluster.token_resolver().primary_datacenter() == self.datacenter()
+        self.cluster.token_resolver().primary_datacenter() == *self.datacenter()
+    }
+
+    /// Returns whether this is a server of a secondary datacenter that admits and certifies its own hosts. After `lictor rejoin`, its
+    /// catalog counts again once it has a copy from the chosen servers.
+    pub(crate) fn manages_own_hosts(&self) -> bool {
+        let Some((raft, keeper)) = self.cluster.raft().zip(self.keeper.as_ref()) else { return false };
+        let catalog = raft.catalog();
+        catalog.manages_own_hosts()
+            && !self.is_in_primary()
+            && !keeper.stored().has_abandoned(catalog.primary_id())
+    }
+
+    /// Returns whether the catalog of this server is the source of its datacenter's certificates and secrets.
+    pub(crate) fn has_authority(&self) -> bool {
+        self.is_in_primary() || self.manages_own_hosts()
     }
 
     /// Returns the client for the servers that can sign certificates, or else for those that can ask them.
     pub(crate) fn signers(&self) -> Result<rpc::Client, PrimaryUnreachable> {
-        let primary = self.cluster.token_resolver().primary_datacenter();
-        match self.cluster.datacenters().filter(|_| !self.is_in_primary()) {
+        let primary = &self.cluster.token_resolver().primary_datacenter();
+        match self.cluster.datacenters().filter(|_| !self.has_authority()) {
             Some(others) => match others.get(primary) {
                 Ok(datacenter) => Ok(datacenter.rpc().clone()),
                 Err(reason) => Err(PrimaryUnreachable { name: primary.clone(), reason }),
@@ -110,7 +125,7 @@ impl Context {
 
     /// Returns the servers of the primary datacenter that are alive in the pool of all datacenters.
     pub(crate) fn primary_servers(&self) -> Vec<Arc<Member>> {
-        let primary = self.cluster.token_resolver().primary_datacenter();
+        let primary = &self.cluster.token_resolver().primary_datacenter();
         let members = self.wan_members();
         members
             .values()

@@ -130,6 +130,7 @@ impl Shared {
         let of_mesh = move || own.mesh.problems(&own.cluster.identity().node_name, &own.registrations);
         let own = self.clone();
         let further = move || [of_mesh(), own.notes_of_containers()].concat();
+        spawn_until(tasks, stop, lictor_cluster::probe_datacenters(self.cluster.clone()));
         spawn_until(tasks, stop, problems::report(self.cluster.clone(), further));
         if let Some(counters) = self.metrics.rpc_server.clone() {
             let pool = self.membership.pool.clone();

@@ -36,6 +36,7 @@ mod ca;
 mod command;
 pub mod config_entry;
 mod copies;
+pub mod federation;
 pub mod filter;
 mod index;
 mod model;
@@ -160,6 +161,7 @@ pub struct Catalog {
     virtual_addresses: Stored<store::virtual_ip::VirtualAddress>,
     kubernetes_names: Stored<KubernetesName>,
     external_policy: Stored<ExternalPolicy>,
+    federation: federation::Tables,
     #[cfg(test)]
     notes: Stored<table::note::Note>,
     /// Versions of the DNS zone. `None` until the first one is marked.

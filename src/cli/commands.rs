@@ -15,7 +15,9 @@ use super::{
     inspect::{events, info, monitor, status, version},
     kv::{self, transfer},
     lock,
-    operator::{autopilot, confirm_failed, external_checks, partial_restore, raft, recover, snapshot, usage},
+    operator::{
+        autopilot, confirm_failed, external_checks, partial_restore, primary, raft, recover, snapshot, usage,
+    },
     output::OutputFormat,
     prometheus, tls,
     traffic::{config_entry, grpc, intention},
@@ -222,12 +224,27 @@ pub enum Operator {
     /// Prints or changes the networks in which the servers check hosts without an agent
     #[command(after_help = "Example: lictor operator external-checks -allow 10.0.7.0/24")]
     ExternalChecks(WithServers<external_checks::ExternalChecks>),
+    /// Shows or moves the role of the primary datacenter
+    #[command(subcommand)]
+    Primary(Primary),
     /// Manages the servers that take part in Raft
     #[command(subcommand)]
     Raft(Raft),
     /// Counts services and nodes
     #[command(subcommand)]
     Usage(Usage),
+}
+
+#[derive(Subcommand)]
+pub enum Primary {
+    /// Accepts the older data of a restored primary datacenter, or the writes that a former one has lost
+    #[command(after_help = "Example: lictor operator primary confirm -datacenter dc2")]
+    Confirm(WithServers<primary::Confirm>),
+    /// Makes another datacenter the primary one
+    #[command(after_help = "Example: lictor operator primary move dc2")]
+    Move(WithAgent<primary::Move>),
+    /// Prints which datacenter is the primary one, and the state of the link to it
+    Show(WithServers<OutputFormat>),
 }
 
 #[derive(Subcommand)]
@@ -384,6 +401,13 @@ impl Command {
             Command::Operator(Operator::ConfirmFailed(command)) => {
                 command.administer(confirm_failed::confirm_failed)
             }
+            Command::Operator(Operator::Primary(Primary::Confirm(command))) => {
+                command.administer(primary::confirm)
+            }
+            Command::Operator(Operator::Primary(Primary::Move(command))) => {
+                command.administer(primary::move_role)
+            }
+            Command::Operator(Operator::Primary(Primary::Show(command))) => command.administer(primary::show),
             Command::Operator(Operator::Raft(Raft::ListPeers(command))) => {
                 command.administer(raft::list_peers)
             }

@@ -17,7 +17,7 @@ use crate::{
 };
 use lictor_api::http::PAGE_PATH;
 use lictor_catalog::acl::Builtin;
-use lictor_io::pace::{QUICK, wait_until};
+use lictor_io::pace::{MODERATE, QUICK, wait_until};
 
 #[derive(Args)]
 pub struct Ui {
@@ -46,6 +46,16 @@ struct SignIn {
     valid_seconds: usize,
 }
 
+/// The primary datacenter, as the datacenter of the agent sees it.
+struct Primary {
+    /// Empty if it is the datacenter of the agent.
+    name: String,
+    /// Whether it responds and has a leader.
+    is_available: bool,
+}
+
+/// Time in which the primary datacenter must name a leader. It covers an election, or one silent server.
+const PRIMARY_WAIT: Duration = Duration::from_secs(6);
 /// Servers refuse a token that expires sooner.
 const TTL_MIN: Duration = Duration::from_secs(60);
 /// Time in which the datacenter of the agent must copy the new token from the primary one.
@@ -104,7 +114,8 @@ pub async fn ui(mut client: Client, flags: Ui) -> Outcome {
     }
     admin_right::require(&client).await?;
 
-    let token = create_token(&client, &flags, user.as_deref()).await?;
+    let primary = find_primary(&client).await?;
+    let token = create_token(&client, &flags, user.as_deref(), &primary).await?;
     let sign_in = match hand_over(&client, &token).await {
         Ok(sign_in) => sign_in,
         Err(failure) => {
@@ -118,22 +129,60 @@ pub async fn ui(mut client: Client, flags: Ui) -> Outcome {
     let links = links(&agent, &format!("{PAGE_PATH}#code={}", sign_in.code), &tunnel);
     let rights = if flags.read_only { "may only read" } else { "may change everything" };
     let expires = token.expires.parse::<DateTime<Utc>>().map(|time| time.format("%F %T UTC").to_string());
+    let scope = if primary.is_available {
+        String::new()
+    } else {
+        format!(
+            "\nIt is valid only in this datacenter, because the primary datacenter {} is unavailable.",
+            primary.name
+        )
+    };
     print(format_args!(
-        "Open this link within {minutes}. It signs in once:\n\n{links}\n\nThe token {rights}, and expires at {}.\n\
+        "Open this link within {minutes}. It signs in once:\n\n{links}\n\nThe token {rights}, and expires at {}.{scope}\n\
          `lictor acl token delete -accessor-id {}` ends it sooner.",
         expires.unwrap_or(token.expires),
         token.accessor
     ))
 }
 
-/// Creates a token that is valid in all datacenters, because the page shows all of them.
-async fn create_token(client: &Client, flags: &Ui, user: Option<&str>) -> Result<Token, Failure> {
+/// Tests the primary datacenter with a read, because a write could wait for a minute and still create a token.
+async fn find_primary(client: &Client) -> Result<Primary, Failure> {
+    let replication: Value = client
+        .read(Request::get("/v1/acl/replication"))
+        .await
+        .context("Error finding the primary datacenter")?;
+    let name = value_text(&replication["SourceDatacenter"]);
+    let has_leader = async || {
+        let request = Request::get("/v1/status/leader").with("dc", name.clone()).deadline(PRIMARY_WAIT);
+        match client.read::<String>(request).await {
+            Ok(leader) if leader.is_empty() => Err(()),
+            Err(ClientError::Failed(_) | ClientError::Status(500.., _)) => Err(()),
+            _ => Ok(()),
+        }
+    };
+    let is_available = name.is_empty() || wait_until(PRIMARY_WAIT, MODERATE, has_leader).await.is_ok();
+    Ok(Primary { name, is_available })
+}
+
+/// Creates a token that is valid in all datacenters, because the page shows all of them. Without the primary
+/// datacenter, only a local token is possible.
+async fn create_token(
+    client: &Client,
+    flags: &Ui,
+    user: Option<&str>,
+    primary: &Primary,
+) -> Result<Token, Failure> {
     let policy = match flags.read_only {
-        true => read_only_policy(client).await?,
+        true => read_only_policy(client, primary).await?,
         false => Builtin::GlobalManagement.id().to_string(),
     };
     let description = user.map_or_else(|| "lictor ui".into(), |user| format!("lictor ui, for {user}"));
-    let body = json!({"Description": description, "Policies": [{"ID": policy}], "ExpirationTTL": duration_text(flags.ttl)});
+    let body = json!({
+        "Description": description,
+        "Policies": [{"ID": policy}],
+        "ExpirationTTL": duration_text(flags.ttl),
+        "Local": !primary.is_available,
+    });
     client
         .read(Request::put("/v1/acl/token").body(body.to_string()))
         .await
@@ -141,14 +190,20 @@ async fn create_token(client: &Client, flags: &Ui, user: Option<&str>) -> Result
 }
 
 /// Returns the ID of the policy for `-read-only`, and creates it if it is missing.
-async fn read_only_policy(client: &Client) -> Result<String, Failure> {
+async fn read_only_policy(client: &Client, primary: &Primary) -> Result<String, Failure> {
     let what = &format!("Error preparing the policy {READ_ONLY_POLICY}");
     // The copy in another datacenter may be outdated.
-    let replication: Value = client.read(Request::get("/v1/acl/replication")).await.context(what)?;
-    let request = Request::get(format!("/v1/acl/policy/name/{READ_ONLY_POLICY}"))
-        .with("dc", value_text(&replication["SourceDatacenter"]));
+    let datacenter = if primary.is_available { primary.name.as_str() } else { "" };
+    let request = Request::get(format!("/v1/acl/policy/name/{READ_ONLY_POLICY}")).with("dc", datacenter);
     let policy: Value = match if_found(client.read(request).await).context(what)? {
         Some(policy) => policy,
+        None if !primary.is_available => {
+            return Err(Failure::new(format!(
+                "The policy {READ_ONLY_POLICY} cannot be created while the primary datacenter {} is unavailable. Sign in \
+                 without -read-only, or paste an existing token into the page.",
+                primary.name
+            )));
+        }
         None => {
             let description = "Written by `lictor ui -read-only`";
             let body =

@@ -44,7 +44,7 @@ impl Cluster {
     pub fn recovery_authorization(&self, secret: &Secret) -> Option<Authorization> {
         self.resolver.recovery_authorization(secret)
     }
-    pub fn primary_datacenter(&self) -> &Text { self.resolver.primary_datacenter() }
+    pub fn primary_datacenter(&self) -> &Text { self.resolver.configured_primary() }
     pub fn token_elsewhere(&self, token: Secret) -> Secret { self.resolver.for_other_datacenters(token) }
 }
 

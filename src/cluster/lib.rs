@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `tokens` | `TokenResolver`, [`AgentTokens`] | what a token may do; the tokens that this agent uses |
 //! | `datacenters` | [`Datacenters`] | the other datacenters, and replicas of their catalogs |
+//! | [`federation`] | [`federation::Link`] | shares hosts, global data and the primary role between invited datacenters |
 //! | `server`, `leader` | `Server` | Raft and the tasks of a server; duties of the leader |
 //! | `client` | `ClientAgent` | the cached nodes and the replica of a client agent |
 //! | `replica` | [`Replica`] | sends and receives replicas |
@@ -25,6 +26,7 @@ mod datacenters;
 #[cfg(not(test))]
 mod delegates;
 mod departures;
+pub mod federation;
 mod grpc_endpoints;
 mod identity;
 pub mod join;
@@ -58,6 +60,7 @@ mod write_events;
 pub use client::{ClientAgent, node_cache::NodeCache};
 pub use clock::{now, unix_nanos};
 pub use datacenters::known::{Datacenter, DatacenterError, Datacenters, RemoteServer};
+pub use datacenters::probes::probe_datacenters;
 pub use identity::{COMPATIBLE_VERSION, Identity};
 pub use known_servers::{followed_datacenter_id, set_followed_datacenter_id, stored_datacenter_id};
 pub use leader::external::report::{NEVER_CHECKED, is_external_note};

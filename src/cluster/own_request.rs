@@ -103,6 +103,12 @@ impl OwnRequest {
         self.read(other.blocking_query(self.call(other.rpc(), true)).await?).await
     }
 
+    /// Works like [`OwnRequest::send_to_datacenter`], even if clients have reached the limit of requests to it.
+    pub(crate) async fn send_uncounted(mut self, other: &Datacenter) -> Result<OwnResponse, RequestError> {
+        self.head.datacenter = other.name().clone();
+        self.send_to(other.rpc()).await
+    }
+
     fn call<'a>(
         &'a self,
         rpc: &'a rpc::Client,

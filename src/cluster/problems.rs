@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 use super::{
-    data_dir,
+    data_dir, datacenters,
     leader::{Fault, LostServer},
     overload,
     server::reports::{REPORT_INTERVAL, shorten},
@@ -24,8 +24,15 @@ use lictor_io::{
 };
 use lictor_rpc::{Problem, ProblemReport};
 
+pub use super::{
+    datacenters::problems::{COPY_CODES, LOST_PRIMARY_PREFIX},
+    server::reports::FURTHER,
+};
+
 /// Name of the tag that a member has while it lacks file descriptors. Gossip still works, because its socket is open.
 pub const SHORTAGE_TAG: &str = "lictor_no_fd";
+/// The start of the text of [`Code::CatalogLags`] for the replica of another datacenter.
+pub const OTHER_REPLICA_PREFIX: &str = "the replica of the datacenter ";
 
 /// Share of `lictor.replica.bytes_max` from which the size of a replica is worth a note.
 const NEAR_LIMIT_PERCENT: u64 = 80;
@@ -43,6 +50,7 @@ fn shared(cluster: &Cluster) -> Vec<Problem> {
     let (node, tls) = (&cluster.identity.node_name, cluster.rpc.connector().tls.as_ref());
     let mut problems: Vec<_> = cluster.supervisor.failures().iter().map(|it| of_failure(it, node)).collect();
     problems.extend(cluster.datacenters.failures().iter().map(|failure| of_failure(failure, node)));
+    problems.extend(datacenters::problems::ignored_setting(cluster));
     problems.extend(cluster.shortage.current().map(|episode| of_shortage(&episode, node)));
     if tls.is_some_and(|tls| tls.has_expired_certificate()) {
         problems.push(Problem::new(Code::CertificateExpired, node));
@@ -120,6 +128,7 @@ pub fn own(cluster: &Cluster) -> Vec<Problem> {
         let text = format!("port {port} accepts other hosts without TLS, so they can change the catalog");
         problems.push(Problem::with_summary(Code::RpcWithoutTls, node, text));
     }
+    problems.extend(datacenters::problems::of_leader(cluster));
     problems.extend(own_lag(cluster));
     problems.extend(lags_of_other_datacenters(cluster));
     problems
@@ -289,7 +298,7 @@ fn lags_of_other_datacenters(cluster: &Cluster) -> impl Iterator<Item = Problem>
     cluster.datacenters.by_distance().into_iter().filter_map(|datacenter| {
         let state = *datacenter.replica()?.state().borrow();
         let age = state.age().filter(|age| *age > REPLICA_AGE_MAX && !state.is_unusable)?;
-        Some(lag(cluster, &format!("the replica of the datacenter {}", datacenter.name()), age))
+        Some(lag(cluster, &format!("{OTHER_REPLICA_PREFIX}{}", datacenter.name()), age))
     })
 }
 

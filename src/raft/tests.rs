@@ -8,6 +8,7 @@ mod disks;
 mod failover;
 mod formats;
 mod formats_access;
+mod formats_federation;
 mod formats_mesh;
 mod formats_restore;
 mod formats_secrets;

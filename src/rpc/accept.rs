@@ -171,6 +171,13 @@ impl Acceptor {
         }
     }
 
+    /// Returns the ID of the caller's key, if its certificate is that of a server in any datacenter.
+    pub fn server_key(&self, stream: &Stream) -> Option<uuid::Uuid> {
+        let tls = self.tls.as_ref()?;
+        let certificate = peer_certificate(stream).filter(|certificate| tls.is_of_any_server(certificate))?;
+        Some(net::tls::host_key_id(&net::tls::certificate_key(certificate)?))
+    }
+
     /// Rejects a connection whose client sends frames, because of its permission.
     pub async fn reject(&self, mut stream: Stream, from: IpAddr, deadline: Instant, reason: &str) {
         self.log.warn(Some(from), &format!("RPC: rejected a connection: {reason}"));

@@ -2,6 +2,7 @@
 //! tried at once. A write that a server may have received is never sent again.
 
 mod http;
+mod link;
 mod replica;
 mod replica_dials;
 mod table;

@@ -25,9 +25,10 @@ use super::{
     body_parts,
     codec::{Encoded, MESSAGE_BYTES_MAX, decode, encode},
     error_kind::ErrorKind,
+    link::{LinkHead, LinkPeer, collect, pieces},
     message::{
-        CoordinateRequest, Empty, Failure, Handler, NodeRequest, Pending, ProposeRequest, ProposeResponse,
-        ServerIdentity, StreamList,
+        CoordinateRequest, Empty, Failure, Handler, LinkCall, NodeRequest, Pending, ProposeRequest,
+        ProposeResponse, ServerIdentity, StreamList,
     },
     rows::{NodeResponse, Rows},
 };
@@ -45,6 +46,7 @@ pub const SIGN: &str = "/lictor.agents.v1/Sign";
 pub const DESCRIBE: &str = "/lictor.agents.v1/Describe";
 pub const STREAMS: &str = "/lictor.agents.v1/ProxyStreams";
 pub const EVENTS: &str = "/lictor.agents.v1/ShareEvents";
+pub const LINK: &str = "/lictor.agents.v1/Link";
 pub const PROBE: &str = "/lictor.agents.v1/Probe";
 pub const PROBLEMS: &str = "/lictor.agents.v1/Problems";
 pub const REPORT: &str = "/lictor.agents.v1/Report";
@@ -65,9 +67,11 @@ impl Stream for Parts {
 const HEAD_WAIT: Duration = Duration::from_secs(10);
 
 /// Answers a call. The result runs in the task of the connection, so work that may take long starts a task in `tasks`.
+/// `peer` is `None` unless the caller has the certificate of a server.
 pub fn answer(
     handler: Arc<dyn Handler>,
     permission: &Permission,
+    peer: Option<&LinkPeer>,
     request: Request<Incoming>,
     tasks: &TaskTracker,
 ) -> Pending<Response<Body>> {
@@ -119,6 +123,12 @@ pub fn answer(
                 Method(Box::new(move |request| Box::pin(node(handler.clone(), request))));
             Box::pin(async move { grpc().server_streaming(method, request).await })
         }
+        LINK => {
+            let peer = peer.cloned();
+            let method: Method<Streaming<Bytes>, Parts> =
+                Method(Box::new(move |request| Box::pin(link(handler.clone(), peer.clone(), request))));
+            Box::pin(async move { grpc().streaming(method, request).await })
+        }
         HTTP => {
             let tasks = tasks.clone();
             let method: Method<Streaming<Bytes>, Parts> =
@@ -142,7 +152,7 @@ fn check_datacenter(handler: &dyn Handler, request: &Request<Incoming>) -> Resul
         (_, DESCRIBE) => Ok(()),
         (Some(own), _) => own.check(header).map_err(Status::permission_denied),
         // These requests would wait for a leader, which may be that of a new, empty datacenter.
-        (None, HTTP | NODE | PROPOSE | SIGN | TOKEN) => Err(Failure::NoLeader.into()),
+        (None, HTTP | LINK | NODE | PROPOSE | SIGN | TOKEN) => Err(Failure::NoLeader.into()),
         (None, _) => Ok(()),
     }
 }
@@ -208,6 +218,28 @@ async fn http(
     let work = handler.http(head, body);
     let (response, pieces) = if is_quick { work.await? } else { in_own_task(&tasks, work).await?? };
     Ok(Parts(Box::pin(body_parts::join(response, pieces))))
+}
+
+async fn link(
+    handler: Arc<dyn Handler>,
+    peer: Option<LinkPeer>,
+    request: Streaming<Bytes>,
+) -> Result<Parts, Status> {
+    let LinkPeer { key: peer_key, closing } =
+        peer.ok_or_else(|| Status::permission_denied("only servers with a certificate may do this"))?;
+    let receive = async {
+        let (head, body) = body_parts::split::<LinkHead>(request).await?;
+        Ok::<_, Status>(LinkCall {
+            peer_key,
+            forwarded_key: head.and_then(|head| head.forwarded_key),
+            body: collect(body).await?,
+        })
+    };
+    let call = timeout(HEAD_WAIT, receive)
+        .await
+        .map_err(|_| Status::deadline_exceeded("Link: received no request in time"))??;
+    let reply = closing.run_until_cancelled(handler.link(call)).await.ok_or(Failure::NoLeader)??;
+    Ok(Parts(Box::pin(body_parts::join(LinkHead::default(), pieces(reply.body)))))
 }
 
 impl From<Failure> for Status {

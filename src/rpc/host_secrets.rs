@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use lictor_catalog::{HostAgent, Rotation, Secret, Text};
+use lictor_catalog::{HostAgent, Rotation, Secret, Text, federation::PrimaryRole};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -21,11 +21,11 @@ pub struct SecretsRequest {
     pub signature: Vec<u8>,
     /// The token of the host, only after [`HostResponse::UnknownKey`](super::HostResponse::UnknownKey).
     pub token: Option<Secret>,
-    /// What the servers should store about the agent. That needs the leader of the primary datacenter.
+    /// What the servers should store about the agent. That needs a leader.
     pub agent: Option<HostAgent>,
-    /// The newest version of the secrets that the host has seen. Only that leader sends an older one.
+    /// The newest version of the secrets that the host has seen. Only a leader sends an older one.
     pub number: u64,
-    /// Whether the host needs a new credential. Only the primary datacenter can sign one.
+    /// Whether the host needs a new credential.
     pub needs_credential: bool,
     /// The version that a client agent has completed in a rotation. Such a request is only a report, but 0.2.0 ignores that.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -113,6 +113,12 @@ pub struct HostSecrets {
     /// The ID of the primary datacenter that has issued these secrets. Since 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub primary_id: Option<Uuid>,
+    /// The version in the primary datacenter, if a secondary one has issued these secrets from its copy. Since 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub primary_number: Option<u64>,
+    /// The primary role, once an operator has moved it. Since 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<PrimaryRole>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]

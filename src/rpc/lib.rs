@@ -41,6 +41,7 @@ mod host_secrets;
 mod joined_frames;
 mod lanes;
 mod leader_route;
+mod link;
 mod listen;
 mod message;
 mod probe;
@@ -76,8 +77,8 @@ pub use lanes::{Lane, LaneError, Lanes};
 pub use listen::{BindError, Limits, Server};
 pub use message::{
     Body, Description, DnsRequest, DnsResponse, FailoverQuery, Failure, FollowRequest, FollowResponse,
-    Handler, HttpRequest, HttpResponse, Pending, Pieces, ProposeRequest, RaftConnection, Report,
-    ServerIdentity, SignRequest, SignResponse, Signed, StreamList, TokenRequest, TokenResponse,
+    Handler, HttpRequest, HttpResponse, LinkCall, LinkReply, Pending, Pieces, ProposeRequest, RaftConnection,
+    Report, ServerIdentity, SignRequest, SignResponse, Signed, StreamList, TokenRequest, TokenResponse,
 };
 pub use probe::{ProbeRequest, ProbeResponse};
 pub use problem::{Problem, ProblemReport};

@@ -30,6 +30,7 @@ use super::{
     counters::Counters,
     dispatch, enrollment,
     joined_frames::JoinedFrames,
+    link::LinkPeer,
     message::Handler,
     raft_connection, replica_connection,
 };
@@ -288,13 +289,17 @@ impl Connection {
             // All clients of an agent share the connection. By default, it ends if 21 of them cancel a request at once.
             .max_pending_accept_reset_streams(STREAMS_MAX as usize)
             .auto_date_header(false);
+        let peer =
+            self.acceptor.server_key(&stream).map(|key| LinkPeer { key, closing: self.shutdown.clone() });
         let is_rejected = matches!(permission, Permission::Nothing(_));
         let (handler, counters, request_flag) = (self.handler, self.counters, has_request.clone());
         let answer = move |request| -> http2::Answer {
             request_flag.store(true, Ordering::Relaxed);
             counters.requests.add(1);
-            let (answer, counters) =
-                (dispatch::answer(handler.clone(), &permission, request, &self.tasks), counters.clone());
+            let (answer, counters) = (
+                dispatch::answer(handler.clone(), &permission, peer.as_ref(), request, &self.tasks),
+                counters.clone(),
+            );
             Box::pin(async move {
                 let response = answer.await;
                 // A response without a body carries an error in its headers.

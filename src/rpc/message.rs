@@ -34,6 +34,21 @@ pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// A streamed body. An error means that it is incomplete.
 pub type Pieces = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
+/// A call from the leader of another invited datacenter.
+pub struct LinkCall {
+    /// The ID of the key in the certificate of the server at the other end of the connection.
+    pub peer_key: Uuid,
+    /// The key of the original sender, if that server says that it forwards the call.
+    pub forwarded_key: Option<Uuid>,
+    pub body: Bytes,
+}
+
+pub struct LinkReply {
+    pub body: Bytes,
+    /// Whether the audit log must record that tokens were read.
+    pub has_secrets: bool,
+}
+
 /// Answers the calls of other agents.
 ///
 /// Some requests are marked as forwarded by a server. If this server cannot handle them because it is not the leader,
@@ -101,6 +116,14 @@ pub trait Handler: Send + Sync + 'static {
     #[doc(hidden)]
     fn share_events(&self, _received: SharedEvents) -> SharedEvents {
         SharedEvents::default()
+    }
+
+    /// Answers the leader of another invited datacenter.
+    #[doc(hidden)]
+    fn link(self: Arc<Self>, _call: LinkCall) -> Pending<Result<LinkReply, Failure>> {
+        Box::pin(std::future::ready(Err(Failure::Other(
+            "this server has no link to other datacenters".into(),
+        ))))
     }
 
     /// Repeats a probe that has failed at the leader.

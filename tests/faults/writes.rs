@@ -70,7 +70,10 @@ pub fn send_all(api: Api, scope: &str) -> Result<(), String> {
 const NOT_SENT: [(&str, &[&str]); 9] = [
     ("`scenarios::invitations` has them under faults", &["/v1/acl/invitation", "/v1/acl/host"]),
     ("`scenarios::removals` has it under faults", &["/v1/acl/removal"]),
-    ("the random faults of the simulator have them", &["/v1/acl/rotation", "/v1/operator/external-checks"]),
+    (
+        "the random faults of the simulator have them",
+        &["/v1/acl/rotation", "/v1/operator/external-checks", "/v1/operator/primary"],
+    ),
     ("they work only once", &["/v1/acl/bootstrap"]),
     (
         "they only read",

@@ -38,7 +38,7 @@ exceptions! {
     OutdatedGossip: Unavoidable("A member that was cut off passes on old news until their host refutes them."),
     NoWitness: Unavoidable("The agent reaches no member that knew the host before it died."),
     LastResort: Unavoidable("The name has no living instance and no failover, and its hosts may only be cut off."),
-    CatalogGoesBack: Unavoidable("An operator has replaced the catalog by an earlier one. Later requests are judged."),
+    CatalogGoesBack: Unavoidable("An operator has replaced the catalog by an earlier one, or forced a move of the primary role. Later requests are judged."),
     LosesReplicas: Unavoidable("The agent has lost its data, and has nothing to answer from."),
     HasOlderData: Unavoidable("An agent learns only from the servers that its disk is an older copy."),
     LacksRights: Unavoidable("The token of the agent may not read the data."),
@@ -58,11 +58,10 @@ exceptions! {
     HostMissesNewKey: Choice("reference/secrets.md", "A host that can open no connection to a server in that time counts as failed until it can"),
     WrittenFailure: KnownDefect("An agent that is cut off from the servers keeps an instance whose host has written its failure."),
     TwoSurvivors: KnownDefect("If all but two members die together, a dead one can stay in stale responses for up to 60 s."),
-    WipedHostNeedsPrimary: KnownDefect("An invited host without its data cannot rejoin while the primary datacenter is unreachable."),
     ClientKeepsBlockedServer: KnownDefect("A client agent keeps a server that cannot open connections, so HTTP for another datacenter fails."),
 
     // Combinations that are left out. Their counts are seeds or skipped checks.
-    RestoreNeedsPrimary: Choice("backup.md", "A secondary datacenter needs [a token of the primary one]"),
+    RestoreNeedsPrimary: Choice("reference/backups.md", "A secondary datacenter needs a global token from the primary one"),
     NewKeysWithLostData: KnownDefect("Untested: new keys while the catalog goes back, or a host or a token is lost for good."),
     InvitedHostLosesIdentity: KnownDefect("Untested: all invited servers are wiped, or a host is renamed, made foreign, or loses its token."),
     OnlyServerLosesData: KnownDefect("Untested: the only server of a datacenter is lost, wiped, recovered, or gets an older disk."),
@@ -72,6 +71,7 @@ exceptions! {
     StormJudgesOnlyAnswers: KnownDefect("Untested: whether writes succeed during a storm."),
     ReportsUnderTwoFaults: KnownDefect("Untested: a forced report of health under two faults."),
     PolicyWithLostData: KnownDefect("Untested: a name with a policy while data or a token is lost."),
+    MoveWithLostData: KnownDefect("Untested: a move of the primary role beside a random fault that changes hosts, tokens or data."),
     ProbesOfSickServer: KnownDefect("Untested: checks of hosts without an agent while a server is sick."),
 }
 

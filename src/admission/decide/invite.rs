@@ -24,7 +24,7 @@ keys! {
     }
 }
 
-/// What a server of the primary datacenter knows when it is asked for an invitation.
+/// What a server knows when it is asked for an invitation.
 pub struct Inviter<'a> {
     /// Name of the primary datacenter.
     pub datacenter: &'a Text,
@@ -106,9 +106,15 @@ const RETURNS: u32 = 10;
 const ADDRESSES_MAX: usize = 5;
 
 impl InvitationBody {
-    /// Returns the invitation with this secret. `own` is the name of this datacenter, and `now` is in nanoseconds since
-    /// 1970.
-    pub fn invitation(self, secret: Uuid, own: &Text, now: u64) -> Result<Invitation, InviteError> {
+    /// Returns the datacenter that the hosts will join. `None` if the request names none, or invites a new one.
+    pub fn existing_datacenter(&self) -> Option<Text> {
+        (self.role != "datacenter" && !self.datacenter.is_empty())
+            .then(|| self.datacenter.to_lowercase().into())
+    }
+
+    /// Returns the invitation with this secret. Its datacenter is `primary` unless the request names one. `now` is in
+    /// nanoseconds since 1970.
+    pub fn invitation(self, secret: Uuid, primary: &Text, now: u64) -> Result<Invitation, InviteError> {
         let role = match &*self.role {
             "" | "client" => HostRole::Client,
             "server" => HostRole::Server,
@@ -117,7 +123,7 @@ impl InvitationBody {
         };
 
         let datacenter: Text =
-            if self.datacenter.is_empty() { own.clone() } else { self.datacenter.to_lowercase().into() };
+            if self.datacenter.is_empty() { primary.clone() } else { self.datacenter.to_lowercase().into() };
         check_host_name("datacenter", &datacenter).map_err(InviteError::InvalidName)?;
         if datacenter.contains('.') {
             return Err(InviteError::DotInDatacenter(datacenter));
@@ -152,8 +158,8 @@ impl Inviter<'_> {
     /// Checks that the caller may create an invitation, and that a host could use it. Returns the servers that it names.
     pub fn check(&self, invitation: &Invitation) -> Result<Contacts, InviteError> {
         let Invitation { role, datacenter, .. } = invitation;
-        let is_here = datacenter == self.datacenter;
-        let is_privileged = *role != HostRole::Client || !is_here;
+        let is_primary = datacenter == self.datacenter;
+        let is_privileged = *role != HostRole::Client || !is_primary;
         if is_privileged {
             check_management(self.catalog, self.token)?;
         }
@@ -173,11 +179,11 @@ impl Inviter<'_> {
             return Err(InviteError::EphemeralWithFiles);
         }
 
-        let exists = is_here || self.catalog.has_invited_server(datacenter) || (self.reaches)(datacenter);
+        let exists = is_primary || self.catalog.has_invited_server(datacenter) || (self.reaches)(datacenter);
         match role {
             HostRole::Datacenter if exists => Err(InviteError::DatacenterExists(datacenter.clone())),
             HostRole::Datacenter => Ok(Contacts::PrimaryByWan),
-            HostRole::Client | HostRole::Server if is_here => Ok(Contacts::Primary),
+            HostRole::Client | HostRole::Server if is_primary => Ok(Contacts::Primary),
             HostRole::Client | HostRole::Server => Ok(Contacts::Secondary),
         }
     }

@@ -66,6 +66,10 @@ pub enum JoinError {
     OldServer,
     #[error("the secret of a host must be a UUID")]
     InvalidSecret,
+    #[error(
+        "this host has lictor {0}, which cannot read the data of linked datacenters; expected 0.4.0 or later for a server"
+    )]
+    ServerWithoutLink(Text),
     /// The catalog has rejected the write.
     #[error(transparent)]
     Catalog(Refusal),
@@ -84,7 +88,7 @@ const WITHDRAWAL_TIME: Duration = Duration::from_secs(10 * 60);
 const BLOCKING_NANOS: u64 = (HOST_CERTIFICATE_SECS as u64 + 24 * 60 * 60) * 1_000_000_000;
 
 impl Situation<'_> {
-    /// Checks a join on the leader of the primary datacenter.
+    /// Checks a join on the leader.
     pub fn check_join(&self, candidate: &Candidate) -> Result<Terms, JoinError> {
         let Candidate { node, secret, origin, .. } = candidate;
         let invitation = self.catalog.invitation(candidate.invitation);
@@ -110,9 +114,18 @@ impl Situation<'_> {
             return Err(JoinError::InvalidSecret);
         }
 
-        let joins_primary = invitation.role == HostRole::Server && invitation.datacenter == *self.datacenter;
-        if joins_primary && candidate.agent.is_none() && self.catalog.has_host_keys() {
+        let joins_these_servers =
+            invitation.role == HostRole::Server && invitation.datacenter == *self.datacenter;
+        if joins_these_servers && candidate.agent.is_none() && self.catalog.has_host_keys() {
             return Err(JoinError::OldServer);
+        }
+        let lacks_link =
+            |agent: &&HostAgent| ["0.2.", "0.3."].iter().any(|release| agent.version.starts_with(release));
+        if let Some(agent) = candidate.agent.as_ref().filter(lacks_link)
+            && joins_these_servers
+            && self.catalog.federation().is_some()
+        {
+            return Err(JoinError::ServerWithoutLink(agent.version.clone()));
         }
         let is_taken_here = invitation.datacenter == *self.datacenter && self.has_node(node);
         let is_name_taken = !is_new_datacenter && (origin.is_name_taken || is_taken_here);
@@ -177,6 +190,7 @@ impl From<JoinError> for HostResponse {
             | JoinError::InvalidName(_)
             | JoinError::InvalidSecret
             | JoinError::OldServer
+            | JoinError::ServerWithoutLink(_)
             | JoinError::Catalog(_) => HostResponse::Refused(error.to_string()),
         }
     }

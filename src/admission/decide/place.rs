@@ -1,4 +1,4 @@
-//! Decides whether a server executes the request of a host, or relays it to the leader of the primary datacenter.
+//! Decides whether a server executes the request of a host, or relays it to a leader.
 
 use lictor_catalog::Catalog;
 use lictor_rpc::HostAction;
@@ -6,11 +6,11 @@ use lictor_rpc::HostAction;
 /// The position of a server among those of all datacenters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Position {
-    /// The leader of the primary datacenter, with a valid lease.
+    /// The leader of a datacenter that has the authority, with a valid lease.
     Leader,
-    /// Any other server of the primary datacenter.
+    /// Any other server of such a datacenter.
     Follower,
-    /// A server of another datacenter.
+    /// A server of a secondary datacenter that is not linked yet.
     Secondary,
 }
 

@@ -68,27 +68,30 @@ pub(crate) fn identify<'a>(catalog: &'a Catalog, request: &SecretsRequest, now: 
     }
 }
 
-/// Returns the secrets of a host from the catalog of the primary datacenter, without a credential.
+/// Returns the secrets of a host from a catalog with the authority, without a credential.
 pub(crate) fn secrets_of(
     catalog: &Catalog,
     authority: &AgentsAuthority,
     token: &Token,
     host: &HostIdentity,
 ) -> HostSecrets {
-    let keys =
-        |pool: Option<&str>| authority.shared.gossip_keys.iter().map(|key| key_in_pool(key, pool)).collect();
+    let federation = catalog.federation();
+    let is_here = federation.is_some_and(|federation| federation.own == host.datacenter);
+    let lan_keys = if is_here { authority.shared.lan_keys() } else { &authority.shared.gossip_keys };
     let key_id = |host: &HostIdentity| Some(host.agent.as_ref()?.key);
     let clients = catalog.hosts(&host.datacenter).map(|(_, host)| host).filter(|host| !host.is_server);
     let of_server = HostSecrets {
         number: authority.shared.number,
         are_managed: authority.shared.are_managed(),
-        lan_keys: keys(Some(&host.datacenter)),
-        wan_keys: keys(None),
+        lan_keys: lan_keys.iter().map(|key| key_in_pool(key, Some(&host.datacenter))).collect(),
+        wan_keys: authority.shared.gossip_keys.iter().map(|key| key_in_pool(key, None)).collect(),
         authority: authority.certificate.clone(),
         rotation: authority.shared.rotation.clone(),
         server_keys: catalog.invited_servers().filter_map(key_id).collect(),
         client_keys: if host.is_server { clients.filter_map(key_id).collect() } else { BTreeSet::new() },
-        primary_id: catalog.datacenter_id(),
+        primary_id: catalog.primary_id(),
+        primary_number: authority.shared.primary_number,
+        role: federation.map(|federation| federation.role.clone()).filter(|role| role.epoch > 0),
         ..HostSecrets::default()
     };
     for_host(catalog, &of_server, token, host)
@@ -119,6 +122,8 @@ pub(crate) fn for_host(
         agent: host.agent.clone(),
         is_ephemeral: Some(host.is_ephemeral),
         primary_id: of_server.primary_id,
+        primary_number: of_server.primary_number,
+        role: of_server.role.clone(),
     }
 }
 
@@ -193,11 +198,8 @@ pub(crate) fn needs_new_key(catalog: &Catalog, shared: &SharedSecrets) -> bool {
     let announced = catalog.agents_authority().map_or(0, |authority| authority.modified);
     let mut of_servers =
         catalog.invited_servers().flat_map(|host| catalog.host_tokens(&host.datacenter, &host.node));
-    let is_name_reused =
-        || catalog.displaced_hosts().any(|(_, token)| token.created_at > shared.key_changed_at);
     shared.are_managed()
-        && (shared.key_change == KeyChange::Daily && is_name_reused()
-            || of_servers.any(|token| token.created > announced))
+        && (is_name_reused(catalog, shared) || of_servers.any(|token| token.created > announced))
 }
 
 /// Returns whether a restored server has the name and the gossip key of its original, and another datacenter exists. Its servers
@@ -222,14 +224,8 @@ pub(crate) fn next_write(
     now: u64,
     new_id: impl FnMut() -> Uuid,
 ) -> Option<SecretsWrite> {
-    let is_due = match shared.key_change {
-        KeyChange::Never => false,
-        // The clock of a former leader may have been ahead.
-        KeyChange::Daily => now.abs_diff(shared.key_changed_at) >= DAY_NANOS,
-        KeyChange::Now => true,
-    };
     match shared.rotation.step {
-        _ if shared.are_managed() && is_due => {
+        _ if shared.are_managed() && is_key_due(shared, now) => {
             Some(SecretsWrite::ChangeKey { secret: new_seed(new_id), now })
         }
         // `lictor rotate` takes the step after `Pin`, because it has the new management token.
@@ -242,4 +238,24 @@ pub(crate) fn next_write(
         RotationStep::Replace => Some(SecretsWrite::Drop),
         RotationStep::Drop => Some(SecretsWrite::Finish { now }),
     }
+}
+
+/// Returns whether a secondary datacenter that is cut off must replace the key of its own pool.
+pub(crate) fn needs_own_key(catalog: &Catalog, shared: &SharedSecrets, now: u64) -> bool {
+    shared.are_managed() && (is_key_due(shared, now) || is_name_reused(catalog, shared))
+}
+
+fn is_key_due(shared: &SharedSecrets, now: u64) -> bool {
+    match shared.key_change {
+        KeyChange::Never => false,
+        // The clock of a former leader may have been ahead.
+        KeyChange::Daily => now.abs_diff(shared.key_changed_at) >= DAY_NANOS,
+        KeyChange::Now => true,
+    }
+}
+
+/// Returns whether a new host has the name of an ephemeral one that still knows the gossip key.
+fn is_name_reused(catalog: &Catalog, shared: &SharedSecrets) -> bool {
+    shared.key_change == KeyChange::Daily
+        && catalog.displaced_hosts().any(|(_, token)| token.created_at > shared.key_changed_at)
 }

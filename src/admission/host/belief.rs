@@ -142,16 +142,17 @@ impl Answer {
         let SecretsResponse { secrets, is_from_leader, .. } = offer;
         let has_new_authority =
             |own| authorities(secrets).any(|new| authorities(own).all(|known| known != new));
-        let is_abandoned = |id: Option<Uuid>| id.is_some_and(|id| stored.abandoned.ids.contains(&id));
         match stored.fetched() {
             _ if self.server.is_overruled => Err(Doubt::Overruled),
-            _ if is_abandoned(offer.datacenter_id) || is_abandoned(secrets.primary_id) => {
+            _ if stored.has_abandoned(offer.datacenter_id) || stored.has_abandoned(secrets.primary_id) => {
                 Err(Doubt::Abandoned)
             }
             _ if offer.is_on_hold && self.server.is_foreign => Err(Doubt::OnHold),
             Some(own) if secrets.rotation.number < own.rotation.number => {
                 Err(if *is_from_leader { Doubt::BeforeRotation } else { Doubt::Lags })
             }
+            // A deposed primary datacenter may not know of the move yet.
+            Some(own) if self.is_from(Kind::Wan) && secrets.role < own.role => Err(Doubt::Lags),
             // Only a restore into new servers lowers the number.
             Some(own) if secrets.number < own.number && !is_from_leader => Err(Doubt::Lags),
             Some(own) if !self.is_known(stored) && has_new_authority(own) => Err(Doubt::OtherAuthority),

@@ -14,6 +14,7 @@ use futures_util::{
     future::{BoxFuture, Either, join_all, select},
     stream::FuturesUnordered,
 };
+use lictor_catalog::Subscribe;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
@@ -93,7 +94,7 @@ impl Fetcher {
         let has_secrets = |answer: &Answer| answer.status.secrets.is_ok() && !answer.server.is_overruled;
         let mut answers = Vec::new();
         let mut asked = FuturesUnordered::new();
-        if let Some(server) = self.context.cluster.server().filter(|_| self.context.is_in_primary()) {
+        if let Some(server) = self.context.cluster.server().filter(|_| self.context.has_authority()) {
             // A server that does not reach its leader must not miss a change of keys meanwhile.
             asked.push(self.clone().ask_own_catalog(server.clone(), request.clone()).boxed());
             answers.extend(timeout(PORT_WAIT, asked.next()).await.ok().flatten());
@@ -116,7 +117,7 @@ impl Fetcher {
         let needs_primary = self.primary_named_at.is_some_and(|at| at.elapsed() < ONLY_PRIMARY_TIME);
         let mut deadline = Instant::now() + 2 * Wait::DIRECT.0;
         while let Ok(Some(mut answer)) = timeout_at(deadline, asked.next()).await {
-            let is_neighbour = self.is_secondary_server() && answer.is_from(Kind::Lan);
+            let is_neighbour = self.asks_primary() && answer.is_from(Kind::Lan);
             let is_named = answer.server.from.is_some_and(|from| further.contains(&from));
             answer.server.is_overruled = needs_primary && is_neighbour && !is_named;
             // The neighbours of a server that has lost the primary datacenter answer sooner than that.
@@ -133,16 +134,75 @@ impl Fetcher {
         (answers, asked)
     }
 
-    /// Returns the servers in gossip, in random order. A server of a secondary datacenter gets those of the primary one.
+    /// Returns the servers in gossip that have the secrets of this host, in random order.
     pub fn current_servers(&self) -> Vec<Candidate> {
-        let kind = if self.is_secondary_server() { Kind::Wan } else { Kind::Lan };
-        let mut servers = self.context.signers().map(|client| client.addresses()).unwrap_or_default();
+        let (kind, mut servers) = match self.asks_primary() {
+            true => (Kind::Wan, self.primary_servers_in_gossip()),
+            false => (Kind::Lan, self.context.cluster.rpc().addresses()),
+        };
         fastrand::shuffle(&mut servers);
         servers.into_iter().map(|server| (server, kind)).collect()
     }
 
     pub fn is_secondary_server(&self) -> bool {
         self.context.cluster.identity().server && !self.context.is_in_primary()
+    }
+
+    /// Returns whether this is a server of a secondary datacenter that issues its own secrets. Its catalog may not be loaded yet.
+    pub fn is_linked_server(&self) -> bool {
+        let has_own_secrets =
+            || self.keeper.stored().fetched().is_some_and(|own| own.primary_number.is_some());
+        self.is_secondary_server() && (has_own_secrets() || self.context.manages_own_hosts())
+    }
+
+    /// Returns whether this server gets all its secrets from the primary datacenter.
+    pub fn asks_primary(&self) -> bool {
+        self.is_secondary_server() && !self.is_linked_server()
+    }
+
+    pub fn primary_servers_in_gossip(&self) -> Vec<SocketAddr> {
+        let primary = self.context.cluster.token_resolver().primary_datacenter();
+        self.context
+            .cluster
+            .known_datacenters()
+            .get(&primary)
+            .map(|primary| primary.rpc().addresses())
+            .unwrap_or_default()
+    }
+
+    /// Returns all addresses at which this server may find the primary datacenter.
+    async fn primary_servers(&self) -> BTreeSet<SocketAddr> {
+        let mut servers = self.keeper.stored().primary_servers.clone();
+        servers.extend(self.primary_servers_in_gossip());
+        if let Some(federation) =
+            self.context.cluster.raft().and_then(|raft| raft.catalog().federation().cloned())
+        {
+            servers.extend(federation.addresses.get(&federation.role.name).into_iter().flatten());
+        }
+        servers.extend(resolve(&self.joins.wan, self.context.cluster.identity().server_port).await);
+        servers
+    }
+
+    /// Asks servers of the primary datacenter, without the token of this host: those in `named`, or else all that it has heard of.
+    pub async fn ask_primary(self, mut named: Vec<Candidate>) -> Vec<Answer> {
+        if named.is_empty() {
+            named.extend(lock(&self.keeper.heard).extract_if(.., |(_, kind)| *kind == Kind::Wan));
+            let known = fastrand::choose_multiple(self.primary_servers().await, CANDIDATES_MAX);
+            named.extend(known.into_iter().map(|server| (server, Kind::Wan)));
+        }
+        let number = self.keeper.stored().fetched().map_or(0, |own| own.number);
+        let request = SecretsRequest { number, ..self.request() };
+        let mut asked =
+            FuturesUnordered::from_iter(named.into_iter().map(|server| self.ask(server, &request, false)));
+        let mut answers = Vec::new();
+        let mut deadline = Instant::now() + 2 * Wait::DIRECT.0;
+        while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
+            if answer.status.secrets.is_ok() && answer.is_known(&self.keeper.stored()) {
+                deadline = deadline.min(Instant::now() + OTHERS_WAIT);
+            }
+            answers.push(answer);
+        }
+        answers
     }
 
     /// Returns the other servers of this datacenter that this host remembers, except those configured by name.
@@ -166,11 +226,8 @@ impl Fetcher {
         own.extend(resolve(&self.joins.lan, identity.server_port).await);
         own.remove(&(identity.advertise, identity.server_port).into());
         let mut all = Vec::from_iter(own.into_iter().map(|server| (server, Kind::Lan)));
-        if self.is_secondary_server() {
-            let mut primary = self.keeper.stored().primary_servers.clone();
-            primary.extend(self.current_servers().into_iter().map(|(server, _)| server));
-            primary.extend(resolve(&self.joins.wan, identity.server_port).await);
-            all.extend(primary.into_iter().map(|server| (server, Kind::Wan)));
+        if self.asks_primary() {
+            all.extend(self.primary_servers().await.into_iter().map(|server| (server, Kind::Wan)));
         }
         all.retain(|server| !further.contains(server));
         fastrand::shuffle(&mut all);
@@ -300,7 +357,8 @@ impl Fetcher {
                 self.keeper.hear_of((server, Kind::Lan));
             }
         }
-        std::mem::take(&mut lock(&self.keeper.heard))
+        let is_linked = self.is_linked_server();
+        lock(&self.keeper.heard).extract_if(.., |(_, kind)| *kind == Kind::Lan || !is_linked).collect()
     }
 
     /// Returns a request that registers the key of this host.
@@ -319,7 +377,7 @@ impl Fetcher {
         request: SecretsRequest,
         evidence: &mut Evidence,
     ) -> Result<HostResponse, String> {
-        let primary = self.context.cluster.token_resolver().primary_datacenter();
+        let primary = &self.context.cluster.token_resolver().primary_datacenter();
         let datacenter = if kind == Kind::Wan { primary } else { self.context.datacenter() };
         let connector = self.context.connector_for(datacenter);
         let known = self.keeper.stored().server_keys().clone();

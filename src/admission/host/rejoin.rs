@@ -133,6 +133,8 @@ impl Mover<'_> {
             None => !names_primary && !stored_servers(self.data_dir).contains(&server),
         };
         let changes_primary = match offer.secrets.primary_id.zip(self.stored.primary_id) {
+            // A former primary datacenter is no second set, and may get the role back.
+            _ if self.stored.fetched().is_some_and(|own| own.role != offer.secrets.role) => false,
             Some((chosen, former)) => chosen != former,
             None => names_primary && !self.stored.primary_servers.contains(&server),
         };

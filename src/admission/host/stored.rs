@@ -77,6 +77,11 @@ impl Stored {
         self.secrets.as_ref()
     }
 
+    /// Returns whether `lictor rejoin` has moved this host away from the servers with this datacenter ID.
+    pub(crate) fn has_abandoned(&self, id: Option<Uuid>) -> bool {
+        id.is_some_and(|id| self.abandoned.ids.contains(&id))
+    }
+
     /// Returns the keys with which a server needs no valid certificate.
     pub(super) fn server_keys(&self) -> &BTreeSet<Uuid> {
         self.secrets.as_ref().map_or(&self.former_server_keys, |secrets| &secrets.server_keys)

@@ -34,6 +34,9 @@ fn isolate_row(mut row: Row) -> Option<Row> {
             | AnyRecord::CaRoots(_)
             | AnyRecord::CaState(_)
             | AnyRecord::Invitations(_)
+            | AnyRecord::Federation(_)
+            | AnyRecord::Inheritance(_)
+            | AnyRecord::Outbox(_)
             | AnyRecord::ExternalPolicy(_),
         ) => return None,
         // Servers call the hosts that have such a token, and expect their datacenters.

@@ -1,6 +1,6 @@
 //! Answers the requests of invited hosts on a server, with the decisions in [`crate::decide`].
 //!
-//! The leader of the primary datacenter executes them, and other servers relay them there. Any server of that datacenter
+//! The leader executes them, or that of the primary datacenter until this one is linked. Any server with the authority
 //! signs certificates, because servers with expired ones cannot elect a leader.
 
 use std::{
@@ -155,7 +155,7 @@ impl Admissions {
     /// Returns the position of this server, and on a follower the leader's address. A request is not held while there is no
     /// leader, because the host repeats it with each server.
     pub(crate) fn position(&self) -> (Position, Option<SocketAddr>) {
-        match self.context.is_in_primary() {
+        match self.context.has_authority() {
             false => (Position::Secondary, None),
             true => match self.context.cluster.place(Consistency::Leader, Sender::Client) {
                 Some(Place::Here) => (Position::Leader, None),
@@ -290,11 +290,19 @@ impl Admissions {
     }
 
     async fn join(&self, candidate: Candidate) -> Result<HostResponse, AnswerError> {
+        // A server that has not caught up yet relays to the primary datacenter. The host then tries the others.
+        let catalog = self.server.raft().catalog();
+        let invitation = catalog
+            .invitation(candidate.invitation)
+            .filter(|invitation| catalog.is_counted_elsewhere(invitation));
+        if invitation.is_some_and(|invitation| invitation.datacenter == candidate.origin.datacenter) {
+            return Err(AnswerError::NoLeader);
+        }
         let terms = match self.decide(|situation| situation.check_join(&candidate)) {
             Ok(terms) => terms,
             Err(error) => return Ok(error.into()),
         };
-        let primary = self.context.datacenter();
+        let primary = &self.context.cluster.token_resolver().primary_datacenter();
         let write = terms.write(&candidate, primary, now_or_latest(), random::id);
         match propose(&self.server, write).await {
             Ok(()) => {}
@@ -305,6 +313,7 @@ impl Admissions {
         tracing::info!(
             %node, datacenter = %terms.datacenter, address = %origin.address, %invitation, "admitted an invited host"
         );
+        self.server.link().settle(&terms.datacenter).await;
         let joined = terms.joined(&node, primary, &self.server.raft().catalog());
         Ok(HostResponse::Joined(Joined { signs_https: agent.is_some(), ..joined }.into()))
     }

@@ -55,6 +55,6 @@ async fn remove(admissions: &Admissions, node: Text, token: Secret) -> Result<()
             tracing::info!(%node, "removed an ephemeral host");
             Ok(())
         }
-        _ => Err(AnswerError::Relay("the primary datacenter has not confirmed the removal".into())),
+        _ => Err(AnswerError::Relay("the leader has not confirmed the removal".into())),
     }
 }

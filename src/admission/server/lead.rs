@@ -1,5 +1,5 @@
 //! The duties of a leader. In the primary datacenter, it replaces the gossip key after a removal, and takes the steps of a
-//! rotation. In another one, it stores those steps.
+//! rotation. In another one, it stores those steps until the link does, and replaces its own pool's key during a cut.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -14,13 +14,16 @@ use crate::{
     context::Context,
     decide::{
         progress::Progress,
-        secrets::{missing_replication_token, needs_new_key, new_seed, next_write, shares_name_and_key},
+        secrets::{
+            missing_replication_token, needs_new_key, needs_own_key, new_seed, next_write,
+            shares_name_and_key,
+        },
     },
     host::Keeper,
 };
 use lictor_catalog::{
     AclRow, AclWrite, Catalog, Command, HostWrite, RotationStep, SecretsWrite, SharedSecrets, Subscribe,
-    Table, changes_of, syntax::first_names,
+    Table, changes_of, federation::FederationWrite, syntax::first_names,
 };
 use lictor_cluster::{Server, now};
 use lictor_gossip::{Kind, Status};
@@ -63,6 +66,9 @@ pub async fn lead(context: Arc<Context>, keeper: Arc<Keeper>, server: Arc<Server
         }
 
         // Write the next step.
+        if leads_secondary && catalog.manages_own_hosts() {
+            return change_own_key(&context, &keeper, &server, &catalog).await;
+        }
         if shared.is_some() && replace_deleted_token(&context, &server, &catalog).await {
             return Ok::<(), AnswerError>(());
         }
@@ -101,6 +107,28 @@ fn has_keys(context: &Context, keeper: &Keeper, shared: &SharedSecrets) -> bool 
     })
 }
 
+/// Locks a removed host out of this secondary datacenter's gossip, if the primary one cannot do that now.
+async fn change_own_key(
+    context: &Context,
+    keeper: &Keeper,
+    server: &Server,
+    catalog: &Catalog,
+) -> Result<(), AnswerError> {
+    let now = now_or_latest();
+    let is_due = |shared| needs_own_key(catalog, shared, now) && has_keys(context, keeper, shared);
+    if server.link().is_down()
+        && catalog.agents_authority().is_some_and(|authority| is_due(&authority.shared))
+    {
+        server
+            .propose_as_leader(FederationWrite::ChangeOwnKey { secret: new_seed(random::id), now }.into())
+            .await??;
+        tracing::info!(
+            "replacing the gossip key of this datacenter alone, because the primary one does not respond"
+        );
+    }
+    Ok(())
+}
+
 fn step_to_store(context: &Context, keeper: &Keeper, catalog: &Catalog) -> Option<SecretsWrite> {
     let stored = keeper.stored();
     let secrets = stored.secrets.as_ref()?;
@@ -108,7 +136,7 @@ fn step_to_store(context: &Context, keeper: &Keeper, catalog: &Catalog) -> Optio
     // After a restore, the primary datacenter repeats the number of a rotation. The secrets of this server may be outdated
     // instead, so they must be those that the primary one announces.
     let is_announced = || {
-        let primary = context.cluster.token_resolver().primary_datacenter();
+        let primary = &context.cluster.token_resolver().primary_datacenter();
         let members = context.wan_members();
         let servers = members
             .values()

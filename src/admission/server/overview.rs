@@ -76,14 +76,17 @@ impl Overview {
         let stored = keeper.stored();
         let hosts = |goal| awaited(context, catalog, goal);
         let mut overview = Overview { invited: true, index: catalog.index(), ..Overview::default() };
-        let Some(authority) = catalog.agents_authority().filter(|_| context.is_in_primary()) else {
+        let Some(authority) = catalog.agents_authority().filter(|_| context.has_authority()) else {
             overview.awaited_hosts =
                 stored.secrets.as_ref().map(|secrets| hosts(secrets.into())).unwrap_or_default();
             return overview;
         };
         let (shared, goal) = (&authority.shared, Goal::from(&authority.shared));
         let servers = context.wan_members();
-        for (name, is_alive) in awaited_datacenters(catalog, context.datacenter(), &servers, goal) {
+        let others = context
+            .is_in_primary()
+            .then(|| awaited_datacenters(catalog, context.datacenter(), &servers, goal));
+        for (name, is_alive) in others.unwrap_or_default() {
             if is_alive { &mut overview.awaited_datacenters } else { &mut overview.silent_datacenters }
                 .push(name);
         }

@@ -15,11 +15,8 @@ use lictor_io::{mutex::lock, pace::SLOW, problems::Code};
 /// The tag with which a primary server names a server of another set, in the pool of all datacenters.
 pub(super) const RIVAL_TAG: &str = "lictor_rival";
 
-/// Watches for other sets of primary servers. Never returns in a secondary datacenter.
+/// Watches for other sets of primary servers. Never returns.
 pub async fn watch(context: Arc<Context>, keeper: Arc<Keeper>) {
-    if context.is_in_primary() {
-        return;
-    }
     let job = context.cluster.supervisor().job(Code::TwoPrimarySets);
     let driver = context.driver("looking for other sets of primary servers").every(SLOW);
     let mut rivals = BTreeSet::new();
@@ -37,6 +34,9 @@ async fn find_rivals(
     keeper: &Keeper,
     mut servers: BTreeSet<SocketAddr>,
 ) -> Option<BTreeSet<SocketAddr>> {
+    if context.is_in_primary() {
+        return None;
+    }
     let followed = context.primary_servers();
     servers.extend(std::mem::take(&mut *lock(&keeper.rivals)));
     servers.extend(followed.iter().filter_map(|server| server.tag(RIVAL_TAG)?.parse::<SocketAddr>().ok()));
@@ -44,7 +44,7 @@ async fn find_rivals(
         return None;
     }
     let harmless = [Leader::Missing, Leader::Of(context.primary_id()?)];
-    let primary = context.cluster.token_resolver().primary_datacenter();
+    let primary = &context.cluster.token_resolver().primary_datacenter();
     let search = Search {
         visitor: Visitor::of_agent(context, keeper),
         tls: trusting_only(authorities(keeper.stored().fetched()?)).ok()?,

@@ -1,4 +1,4 @@
-//! The operation with which the leader of the primary datacenter removes a host. `lictor remove`, `lictor reset`, the deletion of
+//! The operation with which a leader removes a host. `lictor remove`, `lictor reset`, the deletion of
 //! a host's token and the end of an ephemeral host all use it. It can be repeated, because it skips a host that is removed.
 
 use futures_util::future::{join, join_all};

@@ -46,9 +46,9 @@ struct Watch {
     announced_rival: Option<SocketAddr>,
 }
 
-/// Watches for other sets of servers. Never returns in the primary datacenter.
+/// Watches for other sets of servers. It finds none while this is a secondary datacenter.
 pub async fn watch(context: Arc<Context>, keeper: Arc<Keeper>, raft: Raft) {
-    let Some(data_dir) = context.data_dir.clone().filter(|_| context.is_in_primary()) else { return };
+    let Some(data_dir) = context.data_dir.clone() else { return };
     let warn = |error: &String| tracing::warn!(error, "cannot read from which servers this one was restored");
     let original = atomic_file::read_json(&data_dir.join(ORIGINAL_FILE)).inspect_err(warn);
     let changes = changes_of(&raft, vec![Table::AgentsAuthority.topic()]);
@@ -103,6 +103,9 @@ impl Watch {
     /// Returns the servers of other sets that have a leader. `None` if there is no address to ask, or no own leader.
     async fn find_rivals(&self) -> Option<BTreeMap<SocketAddr, Leader>> {
         let Watch { context, keeper, raft, .. } = self;
+        if !context.is_in_primary() {
+            return None;
+        }
         let mut servers = BTreeSet::from_iter(std::mem::take(&mut *lock(&keeper.rivals)));
         servers.extend(self.rivals.keys().chain(&self.original.servers));
         let hosts = if raft.is_leader() { missing(context, &raft.catalog()) } else { Vec::new() };

@@ -46,9 +46,13 @@ impl Admissions {
         if let Some(number) = request.completed.filter(|_| is_from_host) {
             return Ok(self.record_completion(keeper, request, number));
         }
+        // The copy here may lack the removal of another datacenter's host.
+        if self.context.manages_own_hosts() && request.datacenter != *self.context.datacenter() {
+            return Ok(HostResponse::Deferred("this server is in another datacenter than the host".into()));
+        }
         let local = match self.position().0 {
             Position::Secondary => self.answer_in_secondary(keeper, request).filter(|_| is_from_host),
-            position => self.answer_in_primary(request, position == Position::Leader).await?,
+            position => self.answer_from_catalog(request, position == Position::Leader).await?,
         };
         let mut response = match local {
             Some(response) => response,
@@ -97,7 +101,7 @@ impl Admissions {
     }
 
     /// Returns `None` if the leader must answer.
-    async fn answer_in_primary(
+    async fn answer_from_catalog(
         &self,
         request: &SecretsRequest,
         is_leader: bool,
@@ -177,7 +181,7 @@ impl Admissions {
         // A server checks its own catalog before it uses a token.
         if is_neighbour
             && secrets.wan_keys.is_empty()
-            && !self.context.is_in_primary()
+            && !self.context.has_authority()
             && !self.wait_for_token(&secrets.token).await
         {
             return Err(AnswerError::Relay(

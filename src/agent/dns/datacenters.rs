@@ -6,7 +6,7 @@ use arc_swap::ArcSwap;
 use tokio::task::JoinSet;
 
 use super::freshness;
-use lictor_catalog::{Subscribe, Table, Text, Watcher};
+use lictor_catalog::Text;
 use lictor_cluster::{Cluster, Datacenter, Replica};
 use lictor_dns::{self as dns, CatalogState, Freshness, UnknownDatacenters};
 use lictor_io::task::SpawnBoxed;
@@ -27,10 +27,6 @@ pub async fn publish(
 ) {
     let (datacenters, is_server) = (cluster.known_datacenters(), cluster.datacenters().is_some());
     let (mut changes, mut known) = (datacenters.changes(), BTreeMap::<Text, Known>::new());
-    let primary = cluster
-        .raft()
-        .filter(|_| *cluster.token_resolver().primary_datacenter() == cluster.identity().datacenter);
-    let mut authority = primary.map(|raft| Watcher::new(raft, vec![Table::AgentsAuthority.topic()]));
     loop {
         changes.mark_unchanged();
         let mut current = BTreeMap::new();
@@ -47,29 +43,14 @@ pub async fn publish(
             current.insert(datacenter.name().clone(), entry);
         }
         known = current;
-        // After a restore, gossip lacks the datacenters that the catalog has.
-        let lacks_invited = primary.is_some_and(|raft| {
-            let is_known = |name: &Text| known.contains_key(name) || *name == cluster.identity().datacenter;
-            raft.catalog().invited_servers().any(|host| !is_known(&host.datacenter))
-        });
-        let unknown = match datacenters.is_joining() || lacks_invited {
+        let unknown = match datacenters.is_joining() {
             _ if !is_server => UnknownDatacenters::Forwarded,
             true => UnknownDatacenters::Possible,
             false => UnknownDatacenters::Missing,
         };
         published.store(Arc::new(dns::Datacenters::new(by_distance, unknown)));
-        // Each new or removed server changes the authority.
-        let invited = async {
-            match &mut authority {
-                Some(watcher) => drop(watcher.changed().await),
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            // `datacenters` owns the sender, so this cannot fail.
-            _ = changes.changed() => {}
-            () = invited => {}
-        }
+        // `datacenters` owns the sender, so this cannot fail.
+        drop(changes.changed().await);
     }
 }
 

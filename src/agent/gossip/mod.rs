@@ -9,4 +9,5 @@ pub(crate) mod metrics;
 pub(crate) mod no_leader;
 pub(crate) mod overload;
 pub(crate) mod shortage;
+mod two_primaries;
 pub(crate) mod wan;

@@ -19,12 +19,15 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::membership::{self, MemberCounters};
+use super::{
+    membership::{self, MemberCounters},
+    two_primaries,
+};
 use lictor_admission::{
     decide::remove::{removed_datacenters, removed_server_names},
     host::Keeper,
 };
-use lictor_catalog::{Coordinate, Subscribe, Table, Text, Watcher, fold};
+use lictor_catalog::{Catalog, Coordinate, Subscribe, Table, Text, Topic, Watcher, fold, wait_until};
 use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer, ServerView};
 use lictor_config::agent::{PoolSettings, Settings};
 use lictor_gossip::{DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status};
@@ -42,6 +45,8 @@ pub struct Wan {
     pub counters: MemberCounters,
     /// See [`Keeper::may_join`]. `None` unless this server was invited.
     may_join: Option<CancellationToken>,
+    /// Whether the service mesh is enabled, and `primary_datacenter` is set.
+    has_mesh_primary: bool,
 }
 
 /// A running pool and its task.
@@ -65,7 +70,7 @@ const NEEDED_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Returns an error if `retry_join_wan` is set and the address cannot be bound, or if a file cannot be read.
 pub fn start(
     identity: Arc<Identity>,
-    Settings { wan_pool, encryption, reloadable, .. }: &Settings,
+    Settings { wan_pool, encryption, reloadable, mesh, .. }: &Settings,
     data_dir: Option<&Path>,
     datacenter_id: Option<Uuid>,
     keeper: Option<&Keeper>,
@@ -108,7 +113,16 @@ pub fn start(
             started => started.map_err(|error| membership::explain_start_error(&error, flags))?,
         };
     let may_join = keeper.map(|keeper| keeper.may_join.clone());
-    let wan = Wan { identity, name, address, pool, counters: MemberCounters::default(), may_join };
+    let has_mesh_primary = mesh.is_enabled && !mesh.primary_datacenter.is_empty();
+    let wan = Wan {
+        identity,
+        name,
+        address,
+        pool,
+        counters: MemberCounters::default(),
+        may_join,
+        has_mesh_primary,
+    };
     Ok(Some((Arc::new(wan), task)))
 }
 
@@ -130,14 +144,20 @@ pub async fn run(
         if let Some(may_join) = &wan.may_join {
             may_join.cancelled().await;
         }
+        let join_configured = async {
+            let job = cluster.supervisor().job(Code::WanNotJoined);
+            tokio::select! {
+                biased;
+                () = wait_for_removed_primary(server.raft(), cluster.token_resolver().configured_primary()) => {
+                    server.datacenters().set_joining(false);
+                }
+                () = wan.join(&settings, server.datacenters(), job, &join_failed, &stop) => {}
+            }
+        };
         tokio::join!(
-            wan.join(
-                &settings,
-                server.datacenters(),
-                cluster.supervisor().job(Code::WanNotJoined),
-                &join_failed,
-                &stop
-            ),
+            join_configured,
+            wan.join_linked(server.raft()),
+            two_primaries::watch(wan.pool.clone(), wan.has_mesh_primary, cluster.clone()),
             wan.add_own_servers(
                 cluster.members(),
                 server.datacenters(),
@@ -203,6 +223,21 @@ impl Wan {
             job.succeeded();
         };
         tokio::join!(join, reached);
+    }
+
+    /// Joins the linked datacenters that gossip has forgotten. After a move of the primary role, `retry_join_wan` may
+    /// name none of them. Never returns.
+    async fn join_linked(&self, raft: &Raft) {
+        wait_until(raft, federation_topics(), |catalog| has_moved(&catalog).then_some(())).await;
+        loop {
+            sleep(NEEDED_PAUSE_MAX).await;
+            let members = self.pool.members().borrow().clone();
+            let addresses = forgotten_servers(&raft.catalog(), &members, self.address.port());
+            if !addresses.is_empty() {
+                // The leader reports a datacenter that stays missing.
+                self.pool.join(addresses).await;
+            }
+        }
     }
 
     /// Adds the other servers of this datacenter to the pool whenever one of them is missing, and removes those that left.
@@ -317,6 +352,34 @@ impl Wan {
 /// Returns the name of a server in the pool.
 pub fn name(node: &str, datacenter: &str) -> Text {
     format!("{node}.{datacenter}").into()
+}
+
+fn federation_topics() -> Vec<Topic> {
+    vec![Table::Federation.topic(), Table::AclTokens.topic()]
+}
+
+/// Returns whether the primary role has ever moved.
+fn has_moved(catalog: &Catalog) -> bool {
+    catalog.federation().is_some_and(|federation| federation.role.epoch > 0)
+}
+
+/// Waits until the datacenter that `lictor init` has written into `retry_join_wan` has lost the role and was removed.
+async fn wait_for_removed_primary(raft: &Raft, configured: &Text) {
+    let is_removed = |catalog: &Catalog| {
+        has_moved(catalog) && catalog.invited_servers().all(|host| host.datacenter != *configured)
+    };
+    wait_until(raft, federation_topics(), |catalog| is_removed(&catalog).then_some(())).await;
+}
+
+/// Returns the gossip addresses of the linked datacenters that have no member in the pool.
+fn forgotten_servers(catalog: &Catalog, members: &Members, port: u16) -> Vec<SocketAddr> {
+    let mut addresses = Vec::new();
+    for (name, stored) in catalog.federation().into_iter().flat_map(|federation| &federation.addresses) {
+        if members.values().all(|member| member.tag("dc") != Some(name)) && catalog.is_linked(name) {
+            addresses.extend(stored.iter().map(|address| SocketAddr::new(address.ip(), port)));
+        }
+    }
+    addresses
 }
 
 /// Returns the gossip addresses of the servers that are in the pool of this datacenter (`own`), but not in that of all

@@ -80,7 +80,7 @@ impl Shared {
             "HTTPSPort": port(&self.addresses.https),
             "NodeID": identity.node_id,
             "NodeName": *identity.node_name,
-            "PrimaryDatacenter": **self.cluster.token_resolver().primary_datacenter(),
+            "PrimaryDatacenter": **self.cluster.token_resolver().configured_primary(),
             "RPCAdvertiseAddr": tcp(advertise, *server_port),
             "RPCBindAddr": tcp(&self.addresses.rpc, *server_port),
             "SerfAdvertiseAddrLAN": tcp(advertise, *serf_lan_port),

@@ -261,6 +261,18 @@ impl Handler for AuditedHandler {
         self.inner.share_events(received)
     }
 
+    fn link(self: Arc<Self>, call: lictor_rpc::LinkCall) -> Response<lictor_rpc::LinkReply> {
+        Box::pin(async move {
+            let result = self.inner.clone().link(call).await;
+            if self.inner.audit.is_on() && result.as_ref().is_ok_and(|reply| reply.has_secrets) {
+                let mut entry = self.entry_for("Link", None, &mut None);
+                entry.has_secrets = true;
+                entry.finish(OK);
+            }
+            result
+        })
+    }
+
     fn probe(self: Arc<Self>, request: lictor_rpc::ProbeRequest) -> Response<lictor_rpc::ProbeResponse> {
         self.inner.clone().probe(request)
     }

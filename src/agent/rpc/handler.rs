@@ -143,6 +143,10 @@ impl rpc::Handler for RpcHandler {
         self.server.write_events().receive(received)
     }
 
+    fn link(self: Arc<Self>, call: rpc::LinkCall) -> Pending<Result<rpc::LinkReply, Failure>> {
+        Box::pin(async move { self.server.link().answer(call).await })
+    }
+
     fn probe(self: Arc<Self>, request: rpc::ProbeRequest) -> Pending<Result<rpc::ProbeResponse, Failure>> {
         Box::pin(async move { Ok(self.server.external_checks().repeat(&request).await) })
     }

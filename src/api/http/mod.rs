@@ -26,6 +26,7 @@ pub(crate) mod forwarding;
 mod health_history;
 mod listeners;
 mod page;
+pub mod primary;
 #[cfg(test)]
 mod reference;
 pub mod removal;

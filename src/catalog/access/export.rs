@@ -137,7 +137,7 @@ impl AclExport {
 impl Write<'_> {
     /// Deletes and replaces copies of objects of the primary datacenter. The answer is [`Answer::NotDone`] if an object
     /// was left out, because it refers to an unknown one or a local token has its ID or secret.
-    pub(super) fn copy_acls(&mut self, deleted: Vec<AclId>, rows: Vec<AclRow>) -> Answer {
+    pub(crate) fn copy_acls(&mut self, deleted: Vec<AclId>, rows: Vec<AclRow>) -> Answer {
         for id in deleted {
             match id {
                 // Built-in policies are not deleted.
@@ -157,7 +157,7 @@ impl Write<'_> {
         answer
     }
 
-    fn copy_acl_row(&mut self, row: AclRow) -> bool {
+    pub(crate) fn copy_acl_row(&mut self, row: AclRow) -> bool {
         match row {
             AclRow::Policy(policy) => {
                 let holder = self.catalog.policy_by_name(&fold(&policy.name)).cloned();

@@ -1,5 +1,5 @@
 //! Invitations, the authority that signs the certificates of invited agents, and the commands that add and remove hosts.
-//! Only the primary datacenter has these tables. The others copy the tokens of the hosts.
+//! A secondary datacenter has these tables once it is linked, see [`crate::federation`].
 
 use std::sync::Arc;
 
@@ -35,6 +35,9 @@ pub struct Invitation {
     pub uses_left: u32,
     /// How often a host that has failed to start can still give its use back.
     pub returns_left: u32,
+    /// Whether it was revoked. In a federation it stays until it expires, so that no other datacenter adds it again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_revoked: bool,
     /// Nanoseconds since 1970.
     pub expires_at: u64,
     pub created: u64,
@@ -140,11 +143,11 @@ const INVITATIONS_MAX: usize = 10_000;
 pub const UNKNOWN_INVITATION: &str = "the servers do not know this invitation; it may have expired or been revoked. Create one with `lictor invite`";
 
 macro_rules! host_table {
-    ($name:literal) => {
+    ($name:literal, $version:expr) => {
         type Lookups = ();
 
         const NAME: &'static str = $name;
-        const VERSION: u32 = 6;
+        const VERSION: u32 = $version;
         const READERS: &'static [Reader] = &[Reader::All(Resource::Acl, Operation::Write)];
         const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
         const ON_RESTORE: OnRestore<Self> = OnRestore::Stays;
@@ -161,9 +164,11 @@ macro_rules! host_table {
     };
 }
 
+pub(crate) use host_table;
+
 impl Record for Invitation {
     type Key = Uuid;
-    host_table!("Invitations");
+    host_table!("Invitations", 6);
 
     fn key(&self) -> Uuid {
         self.id
@@ -172,12 +177,17 @@ impl Record for Invitation {
 
 impl Record for AgentsAuthority {
     type Key = ();
-    host_table!("AgentsAuthority");
+    host_table!("AgentsAuthority", 6);
 
     fn key(&self) {}
 }
 
 impl Invitation {
+    /// Returns whether a secondary datacenter counts the uses. The primary one admits the first server of another.
+    pub fn is_counted_in(&self, datacenter: &str) -> bool {
+        *self.datacenter == *datacenter && self.role != HostRole::Datacenter
+    }
+
     /// Returns the ID of the invitation with this secret, which is the start of its SHA-256.
     pub fn id_of(secret: Uuid) -> Uuid {
         Uuid::from_slice(&digest(&SHA256, secret.as_bytes()).as_ref()[..16]).unwrap_or_default()
@@ -186,11 +196,20 @@ impl Invitation {
 
 impl Catalog {
     pub fn invitation(&self, id: Uuid) -> Option<&Arc<Invitation>> {
-        self.acls.invitations.get(&id)
+        self.acls.invitations.get(&id).filter(|invitation| !invitation.is_revoked)
     }
 
     pub fn invitations(&self) -> impl Iterator<Item = &Arc<Invitation>> {
-        self.acls.invitations.values()
+        self.acls.invitations.values().filter(|invitation| !invitation.is_revoked)
+    }
+
+    /// Returns whether another datacenter counts the uses of an invitation.
+    #[doc(hidden)]
+    pub fn is_counted_elsewhere(&self, invitation: &Invitation) -> bool {
+        let name = &invitation.datacenter;
+        invitation.is_counted_in(name)
+            && self.is_linked(name)
+            && self.federation().is_some_and(|federation| federation.own != *name)
     }
 
     pub fn agents_authority(&self) -> Option<&Arc<AgentsAuthority>> {
@@ -340,9 +359,11 @@ impl Write<'_> {
                 self.put(AgentsAuthority { gossip_key, ..AgentsAuthority::clone(&former) }, Some(&former));
             }
             HostWrite::Invite { invitation, now } => {
-                let expired = self.catalog.invitations().filter(|it| it.expires_at <= now).map(|it| it.id);
+                let expired =
+                    self.catalog.acls.invitations.values().filter(|it| it.expires_at <= now).map(|it| it.id);
                 let expired: Vec<Uuid> = expired.collect();
-                if self.catalog.acls.invitations.len() - expired.len() >= INVITATIONS_MAX {
+                if self.catalog.invitations().filter(|open| open.expires_at > now).count() >= INVITATIONS_MAX
+                {
                     return Err(format!("there are {INVITATIONS_MAX} invitations already; revoke some"));
                 }
                 for id in expired {
@@ -351,8 +372,17 @@ impl Write<'_> {
                 self.put(invitation, None);
             }
             HostWrite::Revoke(id) => {
-                self.catalog.invitation(id).ok_or_else(|| format!("there is no invitation {id}"))?;
-                self.delete(RecordKey::Invitations(id));
+                let former = self
+                    .catalog
+                    .invitation(id)
+                    .cloned()
+                    .ok_or_else(|| format!("there is no invitation {id}"))?;
+                match self.catalog.federation() {
+                    Some(_) => {
+                        self.put(Invitation { is_revoked: true, ..Invitation::clone(&former) }, Some(&former))
+                    }
+                    None => drop(self.delete(RecordKey::Invitations(id))),
+                }
             }
             HostWrite::Join { invitation, host, is_name_taken } => {
                 self.join(invitation, host, is_name_taken)?
@@ -451,6 +481,9 @@ impl Write<'_> {
             Some(_) => return Err("the secret of this host is in use".into()),
             None => check_secret(&host.secret).map_err(|refusal| refusal.to_string())?,
         }
+        if self.catalog.is_counted_elsewhere(&former) {
+            return Err(format!("{datacenter} admits its own hosts now; try again"));
+        }
         if former.expires_at <= host.now {
             return Err("the invitation has expired; create another one with `lictor invite`".into());
         }
@@ -478,19 +511,39 @@ impl Write<'_> {
             );
         }
         self.put(Invitation { uses_left: former.uses_left - 1, ..Invitation::clone(&former) }, Some(&former));
+        if *role == HostRole::Datacenter {
+            // A removed datacenter may have had this name.
+            self.change_federation(|federation| drop(federation.datacenters.remove(datacenter)));
+        }
         self.add_host(identity, host);
         Ok(())
     }
 
-    fn add_host(&mut self, identity: HostIdentity, host: NewHost) {
-        let shared = self.catalog.agents_authority().map(|it| it.shared.clone()).unwrap_or_default();
-        let agent = host.agent.map(|agent| HostAgent { key_since: host.now, key_index: self.index, ..agent });
-        match &agent {
+    /// Makes the hosts fetch their secrets if a new host changes them.
+    pub(crate) fn announce_host(&mut self, is_server: bool, has_key: bool) {
+        let shared =
+            self.catalog.agents_authority().map(|authority| authority.shared.clone()).unwrap_or_default();
+        match has_key {
             // All hosts must know the keys of the servers. During a rotation, the servers must know all keys.
-            Some(_) if identity.is_server || shared.rotation.is_running() => self.announce(|_| {}),
-            None if shared.are_managed() => self.announce(|it| it.shared.has_old_hosts = true),
+            true if is_server || shared.rotation.is_running() => self.announce(|_| {}),
+            false if shared.are_managed() => self.announce(|authority| authority.shared.has_old_hosts = true),
             _ => {}
         }
+    }
+
+    /// Records that a removed host knows the gossip key.
+    pub(crate) fn require_key_change(&mut self, host: &HostIdentity) {
+        if self.catalog.agents_authority().is_some_and(|authority| !authority.shared.gossip_keys.is_empty()) {
+            let needed = if host.is_ephemeral { KeyChange::Daily } else { KeyChange::Now };
+            self.change_authority(|authority| {
+                authority.shared.key_change = authority.shared.key_change.max(needed)
+            });
+        }
+    }
+
+    fn add_host(&mut self, identity: HostIdentity, host: NewHost) {
+        let agent = host.agent.map(|agent| HostAgent { key_since: host.now, key_index: self.index, ..agent });
+        self.announce_host(identity.is_server, agent.is_some());
         let replication = host.replication.filter(|_| identity.is_server).map(|token| (token, true));
         for ((accessor, secret), is_for_replication) in
             [((host.accessor, host.secret), false)].into_iter().chain(replication)
@@ -511,7 +564,7 @@ impl Write<'_> {
     }
 
     /// Returns the links of a host's token, and creates their policy if it is missing.
-    fn links_of(&mut self, token: &Token) -> Links {
+    pub(crate) fn links_of(&mut self, token: &Token) -> Links {
         if token.host.as_ref().is_none_or(|host| host.is_removed || host.is_for_replication) {
             return Links::default();
         }
@@ -532,17 +585,14 @@ impl Write<'_> {
         Links { policies: vec![HOSTS_POLICY], ..Links::default() }
     }
 
-    pub(super) fn remove_host(&mut self, datacenter: &str, node: &str, returns_use: bool) {
+    pub(crate) fn remove_host(&mut self, datacenter: &str, node: &str, returns_use: bool) {
         for former in self.catalog.host_tokens(datacenter, node).cloned().collect::<Vec<_>>() {
             let Some(host) = former.host.as_deref() else { continue };
             let twin = self.catalog.token(twin_accessor(former.accessor));
             if twin.and_then(|twin| twin.host.as_ref()).is_some_and(|twin| twin.is_former) {
                 self.delete(RecordKey::AclTokens(twin_accessor(former.accessor)));
             }
-            if self.catalog.agents_authority().is_some_and(|it| !it.shared.gossip_keys.is_empty()) {
-                let needed = if host.is_ephemeral { KeyChange::Daily } else { KeyChange::Now };
-                self.change_authority(|it| it.shared.key_change = it.shared.key_change.max(needed));
-            }
+            self.require_key_change(host);
             let invitation = self.catalog.invitation(host.invitation).cloned();
             let is_returned = returns_use && !host.is_for_replication;
             if let Some(former) = invitation.filter(|it| is_returned && it.returns_left > 0) {

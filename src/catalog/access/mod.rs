@@ -47,6 +47,7 @@ pub use authorization::{Authorization, Denied, ReadScope, TokenError};
 pub use authorize::Authorizers;
 pub use export::{AclDifference, AclExport, AclId};
 pub use host::{HostAgent, HostIdentity, check_host_name, host_services};
+pub(crate) use invitation::host_table;
 pub use invitation::{
     AgentsAuthority, HOSTS_POLICY, HostRole, HostWrite, Invitation, NewHost, UNKNOWN_INVITATION,
 };
@@ -55,6 +56,7 @@ pub use records::{
     AuthMethod, BindingRule, Links, NodeIdentity, Policy, Role, Secret, ServiceIdentity, Token,
 };
 pub use refusal::AclRefusal;
+pub(crate) use secrets::twin_accessor;
 pub use secrets::{GossipKey, KeyChange, LockOut, Rotation, RotationStep, SecretsWrite, SharedSecrets};
 pub use templated::{PolicyTemplate, TemplatedPolicy};
 pub use version::WITH_HOST_CHANGES;

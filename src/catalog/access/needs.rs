@@ -106,6 +106,7 @@ impl Catalog {
             | Command::SetVirtualRange(_)
             | Command::Zone(_)
             | Command::Host(_)
+            | Command::Federation(_)
             | Command::Acl(_) => vec![OwnedRight::new(Resource::Acl, Operation::Write, "")],
         };
         needs.into_iter().map(Need::one).collect()

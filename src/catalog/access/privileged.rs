@@ -100,7 +100,7 @@ impl Catalog {
 impl Write<'_> {
     /// Deletes these tokens and auth methods, except those of hosts and those in `kept`. `further` has IDs of policies and
     /// roles that count as privileged, too.
-    pub(super) fn end_privileged(&mut self, kept: &[Text], further: &[Uuid], only_local: bool) {
+    pub(crate) fn end_privileged(&mut self, kept: &[Text], further: &[Uuid], only_local: bool) {
         let found = Privileged::of(self.catalog, further);
         let is_kept = |name: &str| kept.iter().any(|kept| **kept == *name);
         let ends = |token: &&Token| {

@@ -155,6 +155,13 @@ impl fmt::Debug for AuthMethod {
     }
 }
 
+impl AuthMethod {
+    /// Returns whether its tokens are valid in all datacenters.
+    pub(crate) fn is_global(&self) -> bool {
+        *self.token_locality == *"global"
+    }
+}
+
 impl TemplatedPolicy {
     /// Returns a policy with the same effect.
     pub fn to_policy(&self) -> Policy {

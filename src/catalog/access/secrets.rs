@@ -1,7 +1,7 @@
 //! The secrets that the servers hand out to invited hosts, and the commands that replace them. They are part of
-//! [`AgentsAuthority`]. A secondary datacenter has that record only to store how far a rotation is.
+//! [`AgentsAuthority`]. Until it is linked, a secondary datacenter has only the state of the rotation.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,18 @@ pub struct SharedSecrets {
     pub rotation: Rotation,
     /// The private key of the new authority, until that signs.
     pub next_key: Secret,
+    /// The seed of the new tokens during [`RotationStep::Replace`], with which a successor of this datacenter repeats that step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_seed: Option<Secret>,
+    /// The last version that a secondary datacenter has copied. Its own is higher until the primary one has its changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub primary_number: Option<u64>,
+    /// Keys that replace `gossip_keys` in the pool of this datacenter, because it has removed a host while it was cut off.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub own_keys: Vec<GossipKey>,
+    /// The datacenters that keep such keys until the next change of all keys.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub datacenters_with_own_keys: BTreeSet<Text>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -132,12 +144,22 @@ impl SharedSecrets {
         !self.gossip_keys.is_empty() && !self.has_old_hosts
     }
 
+    /// Returns the keys for the pool of the datacenter that has this catalog.
+    pub fn lan_keys(&self) -> &[GossipKey] {
+        if self.own_keys.is_empty() { &self.gossip_keys } else { &self.own_keys }
+    }
+
     pub(super) fn is_unused(&self) -> bool {
         *self == SharedSecrets::default()
     }
 }
 
 impl Rotation {
+    /// Returns how many rotations have revoked the privileged tokens.
+    pub(crate) fn lock_outs(&self) -> u64 {
+        self.number.saturating_sub((self.step == RotationStep::Pin).into())
+    }
+
     pub fn is_running(&self) -> bool {
         self.step != RotationStep::Done
     }
@@ -228,9 +250,12 @@ impl Write<'_> {
                 for accessor in Vec::from_iter(former.map(|token| token.accessor)) {
                     self.delete(RecordKey::AclTokens(accessor));
                 }
-                self.announce(|AgentsAuthority { shared: SharedSecrets { rotation, .. }, .. }| {
-                    (rotation.step, rotation.other_authority) = (RotationStep::Drop, Text::default());
-                });
+                self.announce(
+                    |AgentsAuthority { shared: SharedSecrets { rotation, token_seed, .. }, .. }| {
+                        *token_seed = None;
+                        (rotation.step, rotation.other_authority) = (RotationStep::Drop, Text::default());
+                    },
+                );
             }
             (SecretsWrite::Finish { now }, RotationStep::Drop) => {
                 self.announce(|AgentsAuthority { shared: SharedSecrets { rotation, .. }, .. }| {
@@ -243,7 +268,7 @@ impl Write<'_> {
     }
 
     /// Changes the authority, if there is one, without a new number.
-    pub(super) fn change_authority(&mut self, change: impl FnOnce(&mut AgentsAuthority)) {
+    pub(crate) fn change_authority(&mut self, change: impl FnOnce(&mut AgentsAuthority)) {
         let Some(former) = self.catalog.agents_authority().cloned() else { return };
         let mut authority = AgentsAuthority::clone(&former);
         change(&mut authority);
@@ -251,7 +276,7 @@ impl Write<'_> {
     }
 
     /// Changes the authority, so that all hosts fetch their secrets.
-    pub(super) fn announce(&mut self, change: impl FnOnce(&mut AgentsAuthority)) {
+    pub(crate) fn announce(&mut self, change: impl FnOnce(&mut AgentsAuthority)) {
         self.change_authority(|authority| {
             change(authority);
             authority.shared.number = authority.shared.number.saturating_add(1);
@@ -327,7 +352,7 @@ impl Write<'_> {
     }
 
     /// Lets the new authority sign. Each host gets a new secret, and a copy of its token keeps the former one.
-    fn replace_secrets(&mut self, seed: &Secret, now: u64) {
+    pub(crate) fn replace_secrets(&mut self, seed: &Secret, now: u64) {
         for former in Vec::from_iter(self.catalog.all_hosts().map(|(token, _)| token.clone())) {
             let host =
                 former.host.as_deref().map(|host| HostIdentity { is_former: true, ..host.clone() }.into());
@@ -336,11 +361,13 @@ impl Write<'_> {
             self.put(Token { accessor: twin_accessor(former.accessor), host, description, ..former }, None);
         }
         let roots = self.catalog.ca_roots().into_iter().flat_map(|it| &it.roots);
+        let token_seed = self.catalog.federation().map(|_| seed.clone());
         let former_roots = roots.map(|root| root.id.clone()).collect();
         let gossip = ["gossip 1", "gossip 2"].map(|purpose| derive(seed, purpose, Uuid::nil()).to_string());
         self.announce(|AgentsAuthority { certificate, key, shared, .. }| {
             std::mem::swap(certificate, &mut shared.rotation.other_authority);
             *key = std::mem::take(&mut shared.next_key);
+            shared.token_seed = token_seed;
             (shared.rotation.step, shared.rotation.former_roots) = (RotationStep::Replace, former_roots);
             shared.change_key(Secret(gossip.concat().into()), now);
         });
@@ -350,13 +377,15 @@ impl Write<'_> {
 impl SharedSecrets {
     fn change_key(&mut self, secret: Secret, now: u64) {
         self.gossip_keys = vec![GossipKey::Derived(secret)];
+        self.own_keys.clear();
+        self.datacenters_with_own_keys.clear();
         (self.has_old_hosts, self.key_change, self.key_changed_at) = (false, KeyChange::Never, now);
     }
 }
 
 /// Converts between the accessor ID of a host's token and that of the copy with its former secret. They are neighbours,
 /// so that other datacenters copy them together.
-pub(super) fn twin_accessor(accessor: Uuid) -> Uuid {
+pub(crate) fn twin_accessor(accessor: Uuid) -> Uuid {
     Uuid::from_u128(accessor.as_u128() ^ 1)
 }
 

@@ -195,7 +195,7 @@ impl Lookups<Token> for TokenLookups {
 }
 
 impl Catalog {
-    pub(super) fn check_links(&self, links: &Links, roles: &[Uuid]) -> Result<(), Mismatch> {
+    pub(crate) fn check_links(&self, links: &Links, roles: &[Uuid]) -> Result<(), Mismatch> {
         if let Some(id) = links.policies.iter().find(|id| self.policy(**id).is_none()) {
             return Err(Mismatch::NoAclObject(format!("the policy {id}")));
         }

@@ -426,7 +426,7 @@ impl Write<'_> {
         Ok(Answer::Done)
     }
 
-    pub(super) fn delete_auth_method(&mut self, name: &Text, only_local: bool) -> Answer {
+    pub(crate) fn delete_auth_method(&mut self, name: &Text, only_local: bool) -> Answer {
         if self.delete(RecordKey::AclAuthMethods(name.clone())) == Answer::NotDone {
             return Answer::NotDone;
         }

@@ -70,6 +70,8 @@ pub enum Command {
     Intention(IntentionWrite),
     Zone(ZoneWrite),
     Host(Box<HostWrite>),
+    #[doc(hidden)]
+    Federation(Box<crate::federation::FederationWrite>),
 }
 
 /// Writes a node, then a service on it, then checks. If one of them is rejected, nothing changes.
@@ -288,6 +290,7 @@ impl Command {
             Command::ConfigEntries(_) | Command::Intention(_) => 5,
             Command::SetVirtualRange(_) | Command::Zone(_) => 5,
             Command::Host(write) => write.version(),
+            Command::Federation(_) => crate::federation::VERSION,
             Command::Permitted { command, .. } => command.version().max(4),
             Command::Records { deleted, records } => {
                 let deleted = deleted.iter().map(|key| key.table().version);
@@ -324,7 +327,7 @@ impl Command {
     /// other agents.
     pub fn writes_acls(&self) -> bool {
         match self {
-            Command::Acl(_) | Command::Host(_) | Command::Permitted { .. } => true,
+            Command::Acl(_) | Command::Host(_) | Command::Federation(_) | Command::Permitted { .. } => true,
             Command::Restore(Restore::Rows { rows, .. }) => rows.iter().any(Row::has_acls),
             _ => false,
         }
@@ -495,6 +498,7 @@ impl Applied {
 impl Write<'_> {
     /// Applies a command. Commands are validated completely before anything is written.
     fn command(&mut self, command: Command) -> Result<Answer, Refusal> {
+        self.catalog.check_role(&command)?;
         match command {
             Command::Register(register) => self.register(*register)?,
             Command::Deregister { node, target } => {
@@ -520,7 +524,8 @@ impl Write<'_> {
                 return Ok(if self.set_autopilot(set) { Answer::Done } else { Answer::NotDone });
             }
             Command::Acl(write) => return Ok(self.acl(write)?),
-            Command::Host(write) => self.host(*write).map_err(Refusal::Record)?,
+            Command::Host(write) => self.host_with_outbox(*write).map_err(Refusal::Record)?,
+            Command::Federation(write) => return self.federation(*write),
             Command::Records { deleted, records } => self.records(deleted, records)?,
             Command::SetCa(set) => return self.set_ca(*set),
             Command::ConfigEntries(write) => return self.change_entries(write.datacenter, write.changes),

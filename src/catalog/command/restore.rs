@@ -145,6 +145,7 @@ impl Catalog {
     /// Returns this snapshot with the parts of `current` that no restore undoes: the datacenter ID, the hosts, the rotations and
     /// the serial of the zone.
     fn with_identity_of(mut self, current: &Catalog) -> Result<Catalog, Refusal> {
+        self.keep_federation(current);
         self.keep_config_entries(current)?;
         let has_tokens = self.acl_reset_index().is_some() && !self.has_replaced_secrets(current);
         self.keep_hosts(current);

@@ -34,14 +34,19 @@ impl Catalog {
     /// Exports the tables with this name. Of the table `hidden`, it includes only the built-in records. Returns `None`
     /// if nothing has changed since the index `since`.
     pub fn export(&self, name: &str, since: u64, hidden: Option<Table>) -> Option<Export> {
-        let indexes = Export::tables(name).map(|table| self.table_index(table.table)).collect();
-        let (keys, records, tokens_denied, denied_accessors) = Default::default();
-        let mut export = Export { indexes, keys, records, tokens_denied, denied_accessors };
-        if since > 0 && export.index() == since {
+        let index = Export::tables(name).map(|table| self.table_index(table.table)).max().unwrap_or(0);
+        if since > 0 && index == since {
             return None;
         }
         // After a restore, the index can be lower than before.
-        let since = if since > export.index() { 0 } else { since };
+        Some(self.export_after(name, if since > index { 0 } else { since }, hidden))
+    }
+
+    /// Works like [`Catalog::export`], but always returns the keys.
+    pub(crate) fn export_after(&self, name: &str, since: u64, hidden: Option<Table>) -> Export {
+        let indexes = Export::tables(name).map(|table| self.table_index(table.table)).collect();
+        let (keys, records, tokens_denied, denied_accessors) = Default::default();
+        let mut export = Export { indexes, keys, records, tokens_denied, denied_accessors };
         for table in Export::tables(name) {
             let is_included = |record: &AnyRecord| match record.origin(self) {
                 Origin::Primary => hidden != Some(table.table),
@@ -54,12 +59,12 @@ impl Catalog {
                 export.records.extend((modified > since).then_some(record));
             }
         }
-        Some(export)
+        export
     }
 
     /// Returns whether a record of another datacenter is missing here or has other contents. The indexes of the two
     /// datacenters are independent.
-    fn differs_from(&self, record: &AnyRecord) -> bool {
+    pub(crate) fn differs_from(&self, record: &AnyRecord) -> bool {
         with_type!(AnyRecord, record, record => R::stored(self).get(&record.key()).is_none_or(|own| {
             let mut record = R::clone(record);
             record.set_indexes(own.indexes());

@@ -33,6 +33,9 @@ pub enum Table {
     AgentsAuthority,
     KubernetesNames,
     ExternalPolicy,
+    Federation,
+    Inheritance,
+    Outbox,
     #[cfg(test)]
     Notes,
 }
@@ -129,5 +132,8 @@ tables! {
     AgentsAuthority(crate::AgentsAuthority) in acls.authority,
     KubernetesNames(crate::KubernetesName) in kubernetes_names,
     ExternalPolicy(crate::ExternalPolicy) in external_policy,
+    Federation(crate::federation::Federation) in federation.state,
+    Inheritance(crate::federation::Inheritance) in federation.inheritance,
+    Outbox(crate::federation::OutboxRow) in federation.outbox,
     #[cfg(test)] Notes(crate::table::note::Note) in notes,
 }

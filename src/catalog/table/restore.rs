@@ -23,7 +23,7 @@ impl AnyRecord {
         self.with_indexes(other.indexes()) == *other
     }
 
-    fn indexes(&self) -> [u64; 2] {
+    pub(crate) fn indexes(&self) -> [u64; 2] {
         with_type!(AnyRecord, self, record => record.indexes())
     }
 

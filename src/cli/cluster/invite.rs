@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
-    client::{Client, Request, Response, if_found},
+    client::{Client, ClientError, Request, Response, if_found},
     failure::{Failure, Outcome, ResultExt},
     flags::{check_output, parse_duration},
     output::{OutputFormat, count, print, print_error, print_serialized, table, value_text},
@@ -32,7 +32,7 @@ pub struct Invite {
     /// invite client agents, and fail if the datacenter does not exist
     #[arg(long, conflicts_with = "server")]
     client: bool,
-    /// invite into this datacenter; for a new one, invite its first server
+    /// invite into this datacenter (default: that of the agent); for a new one, invite its first server
     #[arg(long, value_name = "NAME")]
     datacenter: Option<String>,
     /// number of hosts that can join
@@ -285,12 +285,26 @@ fn describe(created: &Invitation) -> String {
     )
 }
 
-/// Reads the invitations that can be used. Only the primary datacenter has them.
+/// Reads the invitations that can be used. If the primary datacenter does not respond, a linked one has copies.
 async fn read_open(client: &Client) -> Result<Response, Failure> {
+    /// Time limit for the primary datacenter, which is enough for an election there.
+    const PRIMARY_WAIT: Duration = Duration::from_secs(10);
     let replication: Value = client.read(Request::get("/v1/acl/replication")).await.context(LISTING)?;
-    let request =
-        Request::get("/v1/acl/invitations").with("dc", value_text(&replication["SourceDatacenter"]));
-    client.ok(request).await.context(LISTING)
+    let primary = value_text(&replication["SourceDatacenter"]);
+    let request = || Request::get("/v1/acl/invitations");
+    if primary.is_empty() {
+        return client.ok(request()).await.context(LISTING);
+    }
+    let original = client.ok(request().with("dc", &primary).deadline(PRIMARY_WAIT)).await;
+    if matches!(original, Err(ClientError::Failed(_) | ClientError::Status(500.., _)))
+        && let Ok(copies) = client.ok(request()).await
+    {
+        print_error(format_args!(
+            "Warning: the primary datacenter {primary} does not respond, so changes of invitations in other datacenters may be missing."
+        ));
+        return Ok(copies);
+    }
+    original.context(LISTING)
 }
 
 async fn list(client: &Client, output: &OutputFormat) -> Outcome {

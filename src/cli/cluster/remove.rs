@@ -51,7 +51,7 @@ const DATACENTER_GOSSIP: &str = "These hosts still know the gossip key. To chang
 const CHANGE_KEY: &str = "  export CONSUL_HTTP_TOKEN_FILE=/etc/lictor.d/keys/admin.token
   key=$(lictor keygen); lictor keyring -install $key; lictor keyring -use $key
   lictor keyring -list; lictor keyring -remove OLD_KEY";
-const SERVER: &str = "A server knows all secrets: its data directory has all tokens, and in the primary datacenter the keys of the authorities. Erase it, and its backups.
+const SERVER: &str = "A server knows all secrets: its data directory has all tokens and the keys of the authorities. Erase it, and its backups.
 If a stranger may have read them, run `sudo lictor rotate`.";
 
 /// Time for which a removal is repeated, for example during an election.
@@ -112,8 +112,14 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>, is
         }
         Some(error) => return Err(Failure::new(format!("Error removing the node: {error}"))),
     }
-    if was_invited {
-        warn_of_datacenters(client, &known).await;
+    let affected = if was_invited { &known[..] } else { &[] };
+    let (warnings, lost_primary) =
+        tokio::join!(datacenter_warnings(client, affected), unreachable_primary(client, datacenter));
+    match lost_primary.as_ref().filter(|_| was_invited) {
+        Some(primary) => print_error(format_args!(
+            "Warning: the primary datacenter {primary} does not respond. Other datacenters accept {node} until {datacenter} reaches it, or until you move the primary role."
+        )),
+        None => warnings.into_iter().for_each(print_error),
     }
     if removed.was_server {
         warn_of_invitations(client).await;
@@ -122,7 +128,12 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>, is
     if !removed.knows_gossip_key {
         return Ok(());
     }
-    follow_key_change(client, was_invited, GOSSIP).await?;
+    match lost_primary {
+        Some(_) if was_invited => follow_local_key_change(client, datacenter).await?,
+        // Other members refuse an agent without an invitation.
+        Some(_) => {}
+        None => follow_key_change(client, was_invited, GOSSIP).await?,
+    }
     // An agent that still runs has refuted its leave. Without the new key, it would now count as failed.
     let entry = Request::get(format!("/v1/catalog/node/{node}")).with("dc", datacenter);
     if was_invited && client.read::<Value>(entry).await.is_ok_and(|entry| entry.is_null()) {
@@ -147,6 +158,41 @@ async fn ask_leader(attempt: &Attempt<'_, Client>) -> Result<Removed, StepError>
     }
 }
 
+/// Returns the name of the primary datacenter if it does not respond, and `datacenter` changes its gossip key without it.
+async fn unreachable_primary(client: &Client, datacenter: &str) -> Option<String> {
+    let primary = Secrets::find(client).await.ok()?.primary;
+    if primary.is_empty() || primary == datacenter {
+        return None;
+    }
+    let response = client.send(Secrets::request(&primary).deadline(DATACENTER_WAIT)).await;
+    if response.is_ok_and(|response| response.code < 500) {
+        return None;
+    }
+    let overview: Overview = client.read(Secrets::request(datacenter)).await.ok()?;
+    overview.managed.then_some(primary)
+}
+
+/// Waits until a datacenter that is cut off from the primary one has replaced the key of its own gossip pool.
+async fn follow_local_key_change(client: &Client, datacenter: &str) -> Outcome {
+    let has_changed = async || {
+        let overview = client.read::<Overview>(Secrets::request(datacenter)).await;
+        let overview = overview.map_err(|error| format!("the servers: {error}"))?;
+        let awaited = Vec::from_iter(overview.awaited_hosts.iter().map(ToString::to_string));
+        if overview.key_change_due || !awaited.is_empty() { Err(secrets::list(&awaited)) } else { Ok(()) }
+    };
+    report(match wait_until(KEY_WAIT, MODERATE, has_changed).await {
+        Ok(()) => format!(
+            "The gossip key of {datacenter} has changed. A host that is off gets the new one when it returns."
+        ),
+        Err(awaited) => format!(
+            "The gossip key of {datacenter} has not changed yet. That goes on by itself, and waits for {awaited}."
+        ),
+    });
+    print(
+        "The keys of other datacenters, and the key between datacenters, change only when the primary datacenter learns of the removal.",
+    )
+}
+
 /// Waits until the servers have replaced the gossip key. If they do not do that, it prints `advice` and the commands for it.
 async fn follow_key_change(client: &Client, was_invited: bool, advice: &str) -> Outcome {
     let by_hand = || print(format_args!("{advice}\n{CHANGE_KEY}"));
@@ -165,6 +211,12 @@ async fn follow_key_change(client: &Client, was_invited: bool, advice: &str) -> 
         Ok(Overview { managed: true, key_change_due: false, awaited_hosts, awaited_datacenters, .. })
             if awaited_hosts.is_empty() && awaited_datacenters.is_empty() =>
         {
+            // The primary datacenter may not have received a removal that this one has written.
+            if !secrets.primary.is_empty()
+                && client.read::<Overview>(Secrets::request("")).await.is_ok_and(|own| own.key_change_due)
+            {
+                return Err(());
+            }
             Ok(print("The gossip key has changed. A host that is off gets the new one when it returns."))
         }
         _ => Err(()),
@@ -211,7 +263,7 @@ async fn remove_datacenter(client: &Client, name: &str, is_confirmed: bool) -> O
         count(hosts, "host")
     ));
     known.retain(|other| other != name);
-    warn_of_datacenters(client, &known).await;
+    datacenter_warnings(client, &known).await.into_iter().for_each(print_error);
     report(SERVER);
     follow_key_change(client, true, DATACENTER_GOSSIP).await
 }
@@ -227,8 +279,8 @@ async fn warn_of_invitations(client: &Client) {
     }
 }
 
-/// Names the datacenters in which the token of a removed host may still work.
-async fn warn_of_datacenters(client: &Client, names: &[String]) {
+/// Returns a warning for each datacenter in which the token of a removed host may still work.
+async fn datacenter_warnings(client: &Client, names: &[String]) -> Vec<String> {
     let warning = async |name: &String| {
         // This route was added together with the removal of hosts, so 404 identifies an older build.
         let request = Request::get("/v1/acl/invitations").with("dc", name).deadline(DATACENTER_WAIT);
@@ -242,5 +294,5 @@ async fn warn_of_datacenters(client: &Client, names: &[String]) {
             )),
         }
     };
-    join_all(names.iter().map(warning)).await.into_iter().flatten().for_each(print_error);
+    join_all(names.iter().map(warning)).await.into_iter().flatten().collect()
 }

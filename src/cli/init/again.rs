@@ -3,7 +3,7 @@
 use super::{
     at_start,
     flags::Init,
-    layout::Layout,
+    layout::{Layout, moved_primary},
     servers::{Servers, own_client},
     setup::{Origin, Setup},
 };
@@ -59,8 +59,10 @@ pub async fn check_invitation(
         Some(HostResponse::Standing(Standing::Removed)) => return Err(Mismatch::Removed),
         _ => {
             let contacted = line.server_name.split('.').nth(1).unwrap_or_default();
-            // The first server of another datacenter contacts the primary one.
-            let may_be_first = config.server && *config.agent.mesh.primary_datacenter == *contacted;
+            // The first server of another datacenter contacts the one that was primary at the time of the invitation.
+            let was_primary = *config.agent.mesh.primary_datacenter == *contacted
+                || moved_primary(&layout.data).is_some_and(|name| name == contacted);
+            let may_be_first = config.server && was_primary;
             if contacted == config.datacenter || may_be_first {
                 print_error(format_args!(
                     "Warning: no server has confirmed the role in this invitation. This host stays {own}."

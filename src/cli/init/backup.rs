@@ -45,6 +45,7 @@ impl Backup {
         let mut bytes = fs::read(path).map_err(atomic_file::with_path(path))?;
         let (head, catalog) = read_archive(&bytes[..], SNAPSHOT_BYTES_MAX)
             .map_err(|error| format!("{}: {error}", path.display()))?;
+        check_role(&catalog, datacenter).map_err(|error| format!("{}: {error}", path.display()))?;
         let authority = primary_authority(&catalog, datacenter).ok_or_else(|| {
             format!("{}: expected a snapshot of the primary datacenter {datacenter}, which `lictor init` has created. If it has another name, see -datacenter. Any other datacenter starts with a new invitation, and then `lictor snapshot restore`", path.display())
         })?;
@@ -129,6 +130,26 @@ pub fn check_isolation(layout: &Layout, mut files: impl Iterator<Item = PathBuf>
             path.display()
         )),
         None => Ok(()),
+    }
+}
+
+/// Refuses the snapshot of a linked datacenter, unless that is `datacenter` and was the primary one.
+fn check_role(catalog: &Catalog, datacenter: &str) -> Result<(), String> {
+    let Some(federation) = catalog.federation() else { return Ok(()) };
+    let own = &federation.own;
+    let primary = &federation.role.name;
+    if catalog.manages_own_hosts() {
+        return Err(format!(
+            "found a snapshot of the secondary datacenter {own}; expected one of the primary datacenter {primary}. Nothing was changed.\n\
+             To recover {own}, remove its lost servers, run `lictor invite -datacenter {own}`, and then `lictor snapshot restore` on the new server.\n\
+             If {primary} is lost, first run `lictor operator primary move -force NAME` in a surviving datacenter. If none survives, restore {primary} first."
+        ));
+    }
+    match own.eq_ignore_ascii_case(datacenter) {
+        true => Ok(()),
+        false => {
+            Err(format!("found a snapshot of {own}; expected one of {datacenter}. Add -datacenter {own}"))
+        }
     }
 }
 

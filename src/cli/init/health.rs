@@ -76,10 +76,12 @@ async fn check_health(client: &Client, node: &str) -> Result<(), Obstacle> {
         Code::RecursorDead,
         Code::TwoSetsOfServers,
         Code::RestoreOnHold,
-        Code::DatacenterNotJoined,
         Code::ServerOverloaded,
     ]
     .map(|code| code.row().name);
+    // A host can join while another datacenter is lost. Only the first server of a datacenter needs the primary one.
+    let (remote, problems): (Vec<_>, Vec<_>) =
+        problems.into_iter().partition(Problem::concerns_other_datacenter);
     let is_own_fault = |problem: &Problem| {
         problem.is_fault() && !for_later.contains(&&*problem.code) && !problem.concerns_other_servers(node)
     };
@@ -87,7 +89,8 @@ async fn check_health(client: &Client, node: &str) -> Result<(), Obstacle> {
     let checks = client.read(Request::get(format!("/v1/health/node/{node}"))).await;
     let checks: Vec<Value> = checks.unwrap_or_default();
     if !checks.iter().any(|check| check["CheckID"] == "serfHealth" && check["Status"] == "passing") {
-        return Err(Obstacle::NotSeen);
+        let lost = remote.into_iter().find(|problem| problem.code == Code::PrimaryUnreachable.row().name);
+        return Err(lost.map_or(Obstacle::NotSeen, |problem| Obstacle::Fault(problem.text)));
     }
     https::check_certificate(client).await.map_err(Obstacle::Fault)
 }

@@ -166,6 +166,11 @@ pub fn stored_secrets(data_dir: &Path) -> Stored {
     read_data(data_dir, SECRETS_FILE).and_then(|bytes| Stored::parse(&bytes)).unwrap_or_default()
 }
 
+/// Returns the primary datacenter that the agent has learned. `None` until the role has moved.
+pub fn moved_primary(data_dir: &Path) -> Option<String> {
+    Some(stored_secrets(data_dir).fetched()?.role.as_ref()?.name.to_string())
+}
+
 /// Returns a file of the data directory. The agent's user owns that, so root follows no link there.
 pub fn read_data(data_dir: &Path, name: &str) -> Option<Vec<u8>> {
     /// The secrets of a server have 40 bytes for each host.

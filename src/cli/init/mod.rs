@@ -436,6 +436,9 @@ fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bo
         lines.push(format!("  {sudo}lictor invite -server -uses 2    # two further servers"));
         lines.push(format!("  {sudo}lictor invite -uses 50 -ttl 24h  # client agents"));
     }
+    if setup.own.advertise_wan.is_some() {
+        lines.push("\nDNS in other datacenters returns the local address of this host, which may belong to another machine there. To return the address of -advertise-wan, set `translate_wan_addrs = true` on their agents.".into());
+    }
     if setup.is_trial() {
         lines.push("\nThis is an isolated copy, with its own authorities, gossip key and admin.token. All other tokens and all addresses in it are those of production, so protect it like the backup.".into());
         let flag = if is_system { String::new() } else { format!(" -dir={directory}") };

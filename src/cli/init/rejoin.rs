@@ -7,7 +7,9 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     health,
-    layout::{AUTHORITY, HOST_KEY, Layout, SYSTEM_DATA, is_in_data_dir, read_data, stored_secrets},
+    layout::{
+        AUTHORITY, HOST_KEY, Layout, SYSTEM_DATA, is_in_data_dir, moved_primary, read_data, stored_secrets,
+    },
     permissions,
     servers::{connector, own_client},
     unit,
@@ -98,9 +100,13 @@ async fn find_order(layout: &Layout, config: &Config, address: &str) -> Result<O
     let named = address.parse::<JoinAddress>().map_err(|error| format!("{address}: {error}"))?;
     let key = atomic_file::read(&layout.file(HOST_KEY))?.or_else(|| read_data(&layout.data, KEY_FILE));
     let key = key.ok_or_else(|| format!("{} is missing", layout.file(HOST_KEY).display()))?;
+    let configured = &*config.agent.mesh.primary_datacenter;
+    let name = moved_primary(&layout.data).unwrap_or_else(|| configured.into());
+    // After a move, `retry_join_wan` leads to the former primary datacenter, which this host does not leave.
+    let joins = config.agent.wan_pool.joining.addresses.iter().filter(|_| name == configured);
     let primary = Primary {
-        name: (*config.agent.mesh.primary_datacenter).into(),
-        joins: config.agent.wan_pool.joining.addresses.iter().filter_map(JoinAddress::ip).collect(),
+        name: name.as_str().into(),
+        joins: joins.filter_map(JoinAddress::ip).collect(),
         gossip_port: config.serf_wan_port,
     };
     let mover = Mover {

@@ -42,6 +42,12 @@ const HTTPS: &str = "
   https = true
 ";
 
+const TRANSLATION: &str = "\
+# DNS in other datacenters returns that address only on agents with the following setting. Without it, they return
+# the local address of this host, which may belong to another machine there.
+# translate_wan_addrs = true
+";
+
 /// The default directory is inside the data directory, because the unit of systemd may write nowhere else.
 const BACKUP: &str = r#"
   # This server saves snapshots into `backups` in its data directory. They have all secrets.
@@ -72,7 +78,7 @@ pub fn config(own: &Own, joined: &Joined, layout: &Layout) -> String {
         .client
         .map(|address| format!("# The address for DNS and the HTTP API.\nclient_addr = \"{address}\"\n"));
     let advertise_wan = own.advertise_wan.map(|address| {
-        format!("# The address at which other datacenters reach this server.\nadvertise_addr_wan = \"{address}\"\n")
+        format!("# The address at which other datacenters reach this server.\nadvertise_addr_wan = \"{address}\"\n{TRANSLATION}")
     });
     let listen = own.dns.map(|address| format!("    listen    = [\"{address}\"]\n")).unwrap_or_default();
     let dns = own.host_port.map(|port| {

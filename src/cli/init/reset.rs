@@ -196,8 +196,8 @@ async fn wait_for_stop(path: &Path) -> Result<DataDir, String> {
     locked.map_err(|error| format!("{error}\nStop the agent, and run this command again."))
 }
 
-/// Removes the files of the agent. Those of an operator move to the backups, because `lictor init` needs the rest of the
-/// directory empty.
+/// Removes the files of the agent. Those of an operator and the snapshots in `deposed` move to the backups, because
+/// `lictor init` needs the rest of the directory empty.
 fn remove_data(data_dir: DataDir, layout: &Layout, configured_backups: Option<&Path>) -> Result<(), String> {
     let backups = data_dir.path().join(BACKUPS_DIRECTORY);
     let kept = [Some(&*backups), configured_backups, Some(&layout.config)];

@@ -5,6 +5,7 @@ pub mod confirm_failed;
 mod consul_folder;
 pub mod external_checks;
 pub mod partial_restore;
+pub mod primary;
 pub mod raft;
 pub mod recover;
 mod restore_report;

@@ -97,7 +97,7 @@ impl Login {
                 secret: Secret(random::id().to_string().into()),
                 description: self.description(),
                 is_local: *method.token_locality != *"global"
-                    || cluster.token_resolver().primary_datacenter() != datacenter,
+                    || cluster.token_resolver().primary_datacenter() != *datacenter,
                 auth_method: method.name.clone(),
                 expires_at: Some(method.token_ttl_nanos)
                     .filter(|ttl| *ttl > 0)

@@ -3,7 +3,7 @@
 //! progress.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::Display,
     sync::{
         Arc, Mutex,
@@ -13,6 +13,7 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use chrono::{DateTime, Utc};
 use futures_util::{StreamExt, stream};
 use tokio::{
     sync::{Notify, Semaphore, SemaphorePermit, watch},
@@ -21,12 +22,14 @@ use tokio::{
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::outages::{Outage, Outages, ProbeError};
 use crate::replica::{Feed, Replica};
 use lictor_catalog::Text;
 use lictor_io::{
+    clock,
     mutex::lock,
     problems::Code,
-    supervisor::{self, Job, Supervisor},
+    supervisor::{self, Cause, Job, Supervisor},
     task::spawn,
     telemetry::{Counter, Metric},
 };
@@ -42,6 +45,9 @@ pub struct Datacenters {
     known: ArcSwap<BTreeMap<Text, Arc<Datacenter>>>,
     /// Names of all known datacenters in alphabetical order. Replaced only if they change.
     names: Arc<ArcSwap<Vec<Text>>>,
+    /// The datacenters with invited servers. A server holds this lock while it changes `known`.
+    invited: Mutex<BTreeSet<Text>>,
+    pub(super) outages: Mutex<Outages>,
     /// Whether further datacenters may exist, because this server has reached none of them yet.
     is_joining: AtomicBool,
     changes: watch::Sender<()>,
@@ -64,7 +70,9 @@ pub struct Datacenter {
     /// Client for requests to its servers.
     rpc: rpc::Client,
     /// Whether gossip considers one of its servers alive.
-    is_reachable: AtomicBool,
+    is_alive: AtomicBool,
+    /// Whether requests are sent even if gossip considers all its servers failed. Only a failed probe ends that.
+    responds: AtomicBool,
     /// Estimated round trip to the nearer half of its servers. `None` if it was not measured yet.
     round_trip: Mutex<Option<Duration>>,
     reads: Semaphore,
@@ -82,10 +90,12 @@ pub struct Datacenter {
     names: Arc<ArcSwap<Vec<Text>>>,
     /// Time at which it was read from disk. `None` if gossip has reported one of its servers since the start.
     restored: Mutex<Option<Instant>>,
-    /// Supervisor whose only job is `contact`.
+    /// Supervisor of `contact`.
     supervisor: Supervisor,
     /// Receives the results of the attempts to reach its servers.
     contact: Job,
+    /// Time since which it responds although gossip considers all its servers failed.
+    only_gossip_fails: Mutex<Option<(Instant, DateTime<Utc>)>>,
 }
 
 /// A server of another datacenter.
@@ -108,7 +118,13 @@ pub enum DatacenterError {
     Unreachable,
 }
 
-const NOT_IN_GOSSIP: &str = "gossip reaches none of its servers";
+impl DatacenterError {
+    /// Returns Consul's text, followed by the name of the datacenter.
+    #[doc(hidden)]
+    pub fn naming(self, datacenter: &str) -> String {
+        format!("{self} (datacenter {datacenter})")
+    }
+}
 
 /// Maximum number of reads in progress for one datacenter. Further ones fail at once.
 const READS_MAX: usize = 512;
@@ -119,7 +135,7 @@ const WRITES_MAX: usize = 128;
 /// number of requests that a connection allows, so that other requests still fit.
 const BLOCKING_QUERIES_MAX: usize = 4096;
 /// Value of `rpc::Settings::check_wait` for requests to other datacenters, whose round trips are longer.
-const CHECK_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const CHECK_WAIT: Duration = Duration::from_secs(2);
 /// A server is near if its round trip is at most twice the shortest one plus this time. The others are used only if
 /// fewer than two near servers are alive.
 const NEAR_TOLERANCE: Duration = Duration::from_millis(5);
@@ -133,6 +149,8 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 const REPLICA_WAIT: Duration = Duration::from_secs(10);
 /// Time after which a datacenter is forgotten if gossip does not report it after a start.
 const RESTORED_MAX: Duration = Duration::from_secs(72 * 3600);
+/// Time in which gossip corrects a false report of a failure. A longer disagreement with the probes is a problem.
+const RUMOUR_TIME: Duration = Duration::from_secs(60);
 
 impl Datacenters {
     pub fn new(settings: rpc::Settings, stop: CancellationToken) -> Datacenters {
@@ -149,6 +167,8 @@ impl Datacenters {
             connections,
             known: ArcSwap::default(),
             names: Arc::default(),
+            invited: Mutex::default(),
+            outages: Mutex::default(),
             is_joining: AtomicBool::new(false),
             changes: watch::Sender::new(()),
             forwarded: Arc::default(),
@@ -196,6 +216,45 @@ impl Datacenters {
             *lock(&datacenter.restored) = Some(Instant::now());
         }
         self.replace(known);
+    }
+
+    /// Sets the other datacenters that have invited servers. They stay known even if gossip forgets them.
+    #[doc(hidden)]
+    pub fn set_invited(&self, names: BTreeSet<Text>) {
+        let mut invited = lock(&self.invited);
+        if *invited == names {
+            return;
+        }
+        let mut known = BTreeMap::clone(&self.known.load());
+        for name in &names {
+            let datacenter = known.entry(name.clone()).or_insert_with(|| self.create(name.clone()));
+            *lock(&datacenter.restored) = None;
+        }
+        known.retain(|name, other| names.contains(name) || other.has_servers() || other.is_restored());
+        *invited = names;
+        self.replace(known);
+    }
+
+    /// Returns the invited datacenters of which gossip knows no server.
+    pub(super) fn invited_without_servers(&self) -> Vec<Text> {
+        let lacks_servers = |name: &&Text| self.find(name).is_ok_and(|datacenter| !datacenter.has_servers());
+        lock(&self.invited).iter().filter(lacks_servers).cloned().collect()
+    }
+
+    pub(super) fn outage(&self, name: &str) -> Option<Outage> {
+        lock(&self.outages).get(name, Instant::now())
+    }
+
+    /// Records whether a datacenter has responded to its last probe. One that needs no probe counts as responding.
+    pub(super) fn set_responding(&self, datacenter: &Datacenter, responds: bool) {
+        let has_responded = datacenter.responds.swap(responds, Ordering::AcqRel);
+        let is_rumour = responds && !datacenter.is_alive();
+        let mut since = lock(&datacenter.only_gossip_fails);
+        *since = is_rumour.then(|| since.unwrap_or_else(|| (Instant::now(), clock::utc())));
+        if responds && !has_responded {
+            datacenter.contact.succeeded();
+            self.changes.send_replace(());
+        }
     }
 
     /// Replaces the datacenters on a client agent by those that its servers know.
@@ -271,7 +330,9 @@ impl Datacenters {
         Arc::new(Datacenter {
             name,
             rpc,
-            is_reachable: AtomicBool::new(false),
+            is_alive: AtomicBool::new(false),
+            responds: AtomicBool::new(false),
+            only_gossip_fails: Mutex::default(),
             round_trip: Mutex::default(),
             reads: Semaphore::new(READS_MAX),
             writes: Semaphore::new(WRITES_MAX),
@@ -300,9 +361,15 @@ impl Datacenters {
         for server in servers {
             by_datacenter.entry(&server.datacenter).or_default().push(server);
         }
+        let invited = lock(&self.invited);
         let before = self.known.load();
         let mut known = BTreeMap::clone(&before);
-        known.retain(|_, datacenter| datacenter.is_restored());
+        known.retain(|name, datacenter| invited.contains(name) || datacenter.is_restored());
+        for (name, datacenter) in &known {
+            if datacenter.has_servers() && !by_datacenter.contains_key(name) {
+                datacenter.update(&[]);
+            }
+        }
         for (name, servers) in by_datacenter {
             let datacenter = before.get(name).cloned().unwrap_or_else(|| self.create(name.clone()));
             if let Some(identity) = ids.get(name) {
@@ -321,13 +388,13 @@ impl Datacenters {
     /// Returns a datacenter by its name, which is case-sensitive.
     ///
     /// # Errors
-    /// If there is no such datacenter, or if it has no server that is alive.
+    /// If there is no such datacenter, or if neither gossip nor a probe reaches one of its servers.
     pub fn get(&self, name: &str) -> Result<Arc<Datacenter>, DatacenterError> {
         let datacenter = self.find(name)?;
-        match datacenter.is_reachable.load(Ordering::Acquire) {
+        match datacenter.is_reachable() {
             true => Ok(datacenter),
             false => {
-                datacenter.report_failure(NOT_IN_GOSSIP);
+                datacenter.report_failure(ProbeError::Failed);
                 Err(DatacenterError::Unreachable)
             }
         }
@@ -338,15 +405,13 @@ impl Datacenters {
         self.known.load().get(name).cloned().ok_or(DatacenterError::Unknown)
     }
 
-    /// Returns the failures of the datacenters that this server cannot reach, and of which it has no usable replica.
-    /// Otherwise the age of the replica shows the fault.
+    /// Returns the failures of the datacenters that this server cannot reach.
     pub(crate) fn failures(&self) -> Vec<supervisor::Failure> {
         if matches!(self.connections, Connections::OwnServers(_)) {
             return Vec::new();
         }
         let known = self.known.load();
-        let without_replica = known.values().filter(|datacenter| !datacenter.has_usable_replica());
-        without_replica.flat_map(|datacenter| datacenter.supervisor.failures()).collect()
+        known.iter().filter_map(|(name, datacenter)| datacenter.failure(self.outage(name))).collect()
     }
 
     /// Returns all known datacenters, the nearest first, including those without a server that is alive.
@@ -377,8 +442,8 @@ impl Datacenter {
     fn update(&self, servers: &[&RemoteServer]) {
         *lock(&self.restored) = None;
         let alive: Vec<&RemoteServer> = servers.iter().copied().filter(|server| server.is_alive).collect();
-        let was_reachable = self.is_reachable.swap(!alive.is_empty(), Ordering::AcqRel);
-        if !was_reachable && !alive.is_empty() {
+        let was_alive = self.is_alive.swap(!alive.is_empty(), Ordering::AcqRel);
+        if !was_alive && !alive.is_empty() {
             self.contact.succeeded();
         }
         let nearest = alive.iter().filter_map(|server| server.round_trip).min().unwrap_or_default();
@@ -399,6 +464,46 @@ impl Datacenter {
         round_trips.sort();
         let median = round_trips.get(round_trips.len() / 2).copied();
         *lock(&self.round_trip) = median.filter(|median| *median < Duration::MAX);
+    }
+
+    /// Returns whether gossip considers one of its servers alive.
+    pub(super) fn is_alive(&self) -> bool {
+        self.is_alive.load(Ordering::Acquire)
+    }
+
+    /// Returns whether gossip knows a server of it that has not left.
+    fn has_servers(&self) -> bool {
+        self.rpc.servers() > 0
+    }
+
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.is_alive() || self.responds.load(Ordering::Acquire) && self.has_servers()
+    }
+
+    /// Returns why this server cannot use it. A usable replica shows that by its age instead.
+    fn failure(&self, outage: Option<Outage>) -> Option<supervisor::Failure> {
+        let name = &self.name;
+        if let Some((start, since)) = *lock(&self.only_gossip_fails)
+            && start.elapsed() >= RUMOUR_TIME
+        {
+            let cause = Cause::new(format!("datacenter {name}"));
+            return Some(supervisor::Failure { code: Code::DatacenterNotInGossip, since, cause });
+        }
+        if self.has_usable_replica() {
+            return None;
+        }
+        match outage {
+            // An operator cannot remove a datacenter that is known only from the time before the start. Only failed
+            // requests make it a problem.
+            _ if self.is_restored() => self.supervisor.failures().pop(),
+            // The leader reports an invited datacenter that gossip does not know.
+            _ if !self.has_servers() => None,
+            Some(Outage { since, cause }) if cause != ProbeError::NoLeader => {
+                let cause = Cause::new(format!("datacenter {name}: {cause}"));
+                Some(supervisor::Failure { code: Code::DatacenterUnreachable, since, cause })
+            }
+            _ => self.supervisor.failures().pop(),
+        }
     }
 
     pub fn name(&self) -> &Text {
@@ -450,13 +555,10 @@ impl Datacenter {
         self.replica().is_some_and(|replica| !replica.state().borrow().is_unusable)
     }
 
-    /// Reports what gossip and the replica know about its servers, so that a fault also shows without further queries.
+    /// Reports what the replica knows about its servers, so that a fault also shows without further queries.
     /// A server calls this regularly. It sends nothing.
     pub(super) fn report_contact(&self) {
-        // An operator cannot remove a datacenter that is known only from the time before the start.
-        if !self.is_reachable.load(Ordering::Acquire) && !self.is_restored() {
-            self.report_failure(NOT_IN_GOSSIP);
-        } else if let Some(error) = self.replica().and_then(|replica| replica.interruption())
+        if let Some(error) = self.replica().and_then(|replica| replica.interruption())
             && is_without_contact(&error)
         {
             self.report_failure(error);
@@ -526,7 +628,7 @@ impl Datacenter {
 
     /// Returns the state of the connection to this datacenter.
     fn metrics(&self) -> Vec<Metric> {
-        let (is_reachable, calls) = (self.is_reachable.load(Ordering::Acquire), self.rpc.counters());
+        let (is_reachable, calls) = (self.is_reachable(), self.rpc.counters());
         let reachable = "Whether another datacenter has a server that is alive.";
         let mut metrics = vec![
             Metric::gauge("lictor.datacenter.reachable", reachable, f64::from(u8::from(is_reachable))),

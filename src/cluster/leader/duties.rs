@@ -17,7 +17,7 @@ use super::{
     config_entries::EntriesTask,
     expiry_task::ExpiryTask,
     external::ExternalChecks,
-    from_primary::FromPrimary,
+    from_primary::{CopyState, FromPrimary},
     mass_failure::MassFailure,
     member::Member,
     member_reconciler::Suspicion,
@@ -31,8 +31,11 @@ use super::{
     voters_task::VotersTask,
 };
 use crate::agreed_date::AgreedDate;
-use crate::{proxy_streams::ProxyStreams, tokens::acls::AclSettings, write_events::WriteEvents};
-use lictor_catalog::{ANONYMOUS, Subscribe, VirtualRange};
+use crate::{
+    proxy_streams::ProxyStreams, tokens::acls::AclSettings, tokens::resolver::TokenResolver,
+    write_events::WriteEvents,
+};
+use lictor_catalog::{ANONYMOUS, Catalog, Subscribe, Text, VirtualRange};
 use lictor_gossip::Members;
 use lictor_io::{
     pace::{RAPID, poll},
@@ -62,7 +65,20 @@ pub struct Duties {
     pub virtual_range: Arc<OnceLock<Option<VirtualRange>>>,
     /// Writes or copies config entries. Empty while the service mesh is disabled.
     pub entries: Arc<OnceLock<EntriesTask>>,
+    /// Knows which datacenter is the primary one. Without it, the configuration decides.
+    pub tokens: Option<Arc<TokenResolver>>,
     pub supervisor: Supervisor,
+}
+
+/// Where the global data of this datacenter comes from.
+#[derive(Clone, PartialEq)]
+pub enum DataSource {
+    /// It is the configured primary datacenter, or copies from that one with [`FromPrimary`].
+    Configured,
+    /// The link copies it from this datacenter.
+    Link(Text),
+    /// An operator has made this datacenter the primary one.
+    Promoted,
 }
 
 /// Role of this server.
@@ -113,6 +129,7 @@ impl Duties {
             authority: Arc::default(),
             virtual_range: Arc::default(),
             entries: Arc::default(),
+            tokens: None,
             supervisor: Supervisor::default(),
         }
     }
@@ -169,9 +186,7 @@ impl Duties {
         ended: &CancellationToken,
     ) {
         let (registered, is_registered) = oneshot::channel();
-        let (prepared, is_prepared) = oneshot::channel::<()>();
-        let owns_acls = self.acls.is_some() && self.from_primary.is_none();
-        let is_new = owns_acls && term.catalog().token(ANONYMOUS).is_none();
+        let has_global_data = CancellationToken::new();
         let mut tasks = JoinSet::new();
         let member_sync = self.member_sync.clone();
         tasks.spawn_boxed(member_sync.run(term.clone(), members.clone(), registered, ended.clone()));
@@ -179,17 +194,6 @@ impl Duties {
             spawn_until(&mut tasks, ended, write_reports(term.clone(), members.clone(), pool));
         }
         tasks.spawn_boxed(self.expiry.clone().run(term.clone(), ended.clone()));
-        if let Some(replication) = self.from_primary.clone() {
-            tasks.spawn_boxed(replication.run(term.clone(), ended.clone()));
-        } else if let Some(acls) = &self.acls {
-            let prepare = prepare_acls(term.clone(), acls.initial_management.clone());
-            spawn_until(&mut tasks, ended, async move {
-                prepare.await;
-                // This fails if nothing waits for it.
-                let _sent = prepared.send(());
-            });
-        }
-        spawn_until(&mut tasks, ended, delete_expired_tokens(term.clone(), self.from_primary.is_some()));
         let voters = self.voters.clone();
         let member_sync = self.member_sync.clone();
         tasks.spawn_boxed(voters.run(
@@ -215,13 +219,76 @@ impl Duties {
         if let Some(checks) = self.external_checks.clone() {
             spawn_until(&mut tasks, ended, checks.run(term.clone()));
         }
-        let has_entries = CancellationToken::new();
-        let copy = match self.entries.get() {
-            Some(EntriesTask::Copy(from_primary)) => Some(from_primary.reset_copy_state()),
-            _ => None,
+        let global = async {
+            while !ended.is_cancelled() {
+                self.maintain_global_data(raft, term, &has_global_data, &ended.child_token()).await;
+            }
         };
-        let entries = self.entries.get().cloned().map(|task| task.run(term.clone(), has_entries.clone()));
-        entries.into_iter().for_each(|work| spawn_until(&mut tasks, ended, work));
+        let ready = async {
+            if is_registered.await.is_err() {
+                return;
+            }
+            ended.run_until_cancelled(self.voters.store_autopilot(term)).await;
+            ended.run_until_cancelled(has_global_data.cancelled()).await;
+            ready.send_replace(true);
+        };
+        tokio::join!(global, ready, tasks.join_all());
+    }
+
+    pub fn data_source(&self, catalog: &Catalog) -> DataSource {
+        let Some(tokens) = &self.tokens else { return DataSource::Configured };
+        let primary = tokens.primary_datacenter();
+        let is_configured = primary == *tokens.configured_primary();
+        match primary == self.voters.datacenter {
+            true if !is_configured => DataSource::Promoted,
+            false if !is_configured || catalog.manages_own_hosts() => DataSource::Link(primary),
+            _ => DataSource::Configured,
+        }
+    }
+
+    /// Runs the duties that depend on the [`DataSource`], until that changes or `ended` is cancelled. Cancels `is_ready` once a new
+    /// datacenter has its first data.
+    async fn maintain_global_data(
+        &self,
+        raft: &Raft,
+        term: &Term,
+        is_ready: &CancellationToken,
+        ended: &CancellationToken,
+    ) {
+        let source = self.data_source(&term.catalog());
+        let is_linked = matches!(source, DataSource::Link(_));
+        let from_primary = self.from_primary.clone().filter(|_| source == DataSource::Configured);
+        let entries = self.entries.get().filter(|_| source == DataSource::Configured);
+        let mut tasks = JoinSet::new();
+
+        // Access control.
+        let (prepared, is_prepared) = oneshot::channel::<()>();
+        let copies_acls = is_linked || from_primary.is_some();
+        let is_new = self.acls.is_some() && !copies_acls && term.catalog().token(ANONYMOUS).is_none();
+        if let Some(replication) = from_primary {
+            tasks.spawn_boxed(replication.run(term.clone(), ended.clone()));
+        } else if let Some(acls) = self.acls.as_ref().filter(|_| !is_linked) {
+            let prepare = prepare_acls(term.clone(), acls.initial_management.clone());
+            spawn_until(&mut tasks, ended, async move {
+                prepare.await;
+                // This fails if nothing waits for it.
+                let _sent = prepared.send(());
+            });
+        }
+        spawn_until(&mut tasks, ended, delete_expired_tokens(term.clone(), copies_acls));
+
+        // Config entries, and the authority of the mesh.
+        let has_entries = CancellationToken::new();
+        let has_copy = term.catalog().manages_own_hosts();
+        let link_state = watch::Sender::new(if has_copy { CopyState::Current } else { CopyState::Pending });
+        let copy = match entries {
+            Some(EntriesTask::Copy(from_primary)) => Some(from_primary.reset_copy_state()),
+            _ => is_linked.then(|| link_state.subscribe()),
+        };
+        match entries.cloned() {
+            Some(task) => spawn_until(&mut tasks, ended, task.run(term.clone(), has_entries.clone())),
+            None => has_entries.cancel(),
+        }
         let (started, is_started) = oneshot::channel();
         if let Some(task) = self.authority.get().cloned() {
             let (raft, term, has_entries) = (raft.clone(), term.clone(), has_entries.clone());
@@ -233,25 +300,31 @@ impl Duties {
                 task.run(raft, term, started, copy).await;
             });
         }
-        let ready = async {
-            if is_registered.await.is_err() {
-                return;
-            }
-            ended.run_until_cancelled(self.voters.store_autopilot(term)).await;
+
+        let supervise = async {
             if is_new {
                 // Clients of a new datacenter need the first token. Servers of an older version can delay it.
                 let _prepared_in_time = timeout(ACLS_WAIT, is_prepared).await;
             }
             // Another datacenter does not wait for the primary one.
-            if let Some(EntriesTask::Bootstrap { .. }) = self.entries.get() {
+            if let Some(EntriesTask::Bootstrap { .. }) = entries {
                 let _written_in_time = timeout(ENTRIES_WAIT, has_entries.cancelled()).await;
                 if term.catalog().ca_roots().is_none() {
                     let _created_in_time = timeout(AUTHORITY_WAIT, is_started).await;
                 }
             }
-            ready.send_replace(true);
+            is_ready.cancel();
+            let Some(tokens) = &self.tokens else { return std::future::pending().await };
+            tokens
+                .role_changed(|| {
+                    self.data_source(&term.catalog()) != source
+                        || term.catalog().manages_own_hosts() != has_copy
+                })
+                .await;
         };
-        tokio::join!(ready, tasks.join_all());
+        ended.run_until_cancelled(supervise).await;
+        ended.cancel();
+        tasks.join_all().await;
     }
 }
 

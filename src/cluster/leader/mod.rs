@@ -29,7 +29,7 @@ mod voters_task;
 
 pub(crate) use authority::{Authority, AuthorityTask, IntermediateBody, IntermediateResponse, unix_secs};
 pub use config_entries::EntriesTask;
-pub use duties::Duties;
+pub use duties::{DataSource, Duties};
 pub use external::{EXTERNAL_META, ExternalChecks, ExternalHost};
 pub use from_primary::{AclReplicationStatus, FromPrimary};
 pub(crate) use lost_servers::{LostServer, lost_servers};

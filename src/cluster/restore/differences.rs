@@ -175,7 +175,7 @@ fn is_same_check(old: &Check, new: &Check) -> bool {
     *new == Check { created: new.created, modified: new.modified, ..old.clone() }
 }
 
-fn name_of(record: &AnyRecord) -> String {
+pub(crate) fn name_of(record: &AnyRecord) -> String {
     if let Some(entry) = record.config_entry() {
         return format!("{}/{}", entry.kind(), entry.name);
     }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use lictor_catalog::{Catalog, Mismatch, Refusal, RestoreRule, Text, Token};
 
+pub(crate) use differences::name_of;
 pub use differences::{Difference, Names};
 pub use scope::Scope;
 

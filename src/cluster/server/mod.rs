@@ -42,6 +42,7 @@ mod writes;
 use std::{
     collections::BTreeSet,
     io::Read,
+    path::Path,
     sync::{Arc, Mutex, OnceLock, atomic::Ordering},
     time::Duration,
 };
@@ -55,10 +56,11 @@ use uuid::Uuid;
 
 use super::{
     datacenters::known::Datacenters,
+    federation::Link,
     identity::Identity,
     leader::{
-        AclReplicationStatus, Duties, EntriesTask, ExternalChecks, FromPrimary, MassFailure, Member,
-        Suspicion, VotersTask,
+        AclReplicationStatus, DataSource, Duties, EntriesTask, ExternalChecks, FromPrimary, MassFailure,
+        Member, Suspicion, VotersTask,
     },
     replica::{Feed, permitted_catalogs::PermittedCatalogs},
     router::Router,
@@ -106,6 +108,7 @@ pub struct Server {
     /// What other agents and DNS clients may read, if there is access control.
     permitted: PermittedCatalogs,
     duties: Duties,
+    link: Arc<Link>,
     external_checks: Arc<ExternalChecks>,
     /// Network coordinates of nodes that have not been written to the catalog yet.
     coordinates: CoordinateUpdates,
@@ -150,6 +153,7 @@ impl Server {
         let addresses = Arc::new(ServerAddresses::new(members.clone(), identity.datacenter.clone()));
         let lanes = Arc::new(Lanes::new(rpc.connector().clone()));
         let transport = RaftTransport { lanes: lanes.clone(), addresses: addresses.clone() };
+        let data_dir = settings.raft.folder.as_deref().and_then(Path::parent).map(Path::to_owned);
         let (raft, task) = Raft::open(settings.raft, Arc::new(transport), stop.clone()).await?;
         setup.supervisor.include(raft.supervisor());
         let voters = VotersTask {
@@ -180,12 +184,15 @@ impl Server {
         });
         let feed = Feed::new(Arc::new(raft.clone()), datacenters.names().clone());
         let router = Arc::new(Router::new(raft.clone(), addresses, rpc.leader_wait()));
+        let tokens = TokenResolver::new(setup, Arc::new(raft.clone()), Some(router.clone()));
+        duties.tokens = Some(tokens.clone());
         let server = Server {
             identity: identity.clone(),
             members: members.clone(),
             server_view: ServerView::new(members.clone()),
             rpc: rpc.clone(),
-            tokens: TokenResolver::new(setup, Arc::new(raft.clone()), Some(router.clone())),
+            link: Arc::new(Link::new(setup, raft.clone(), router.clone(), tokens.clone(), data_dir)),
+            tokens,
             datacenters: datacenters.clone(),
             permitted: PermittedCatalogs::new(raft.clone(), feed.clone(), stop.clone()),
             coordinates: CoordinateUpdates::new(settings.coordinate_interval),
@@ -228,6 +235,7 @@ impl Server {
             members = counted.subscribe();
             spawn_until(tasks, stop, self.clone().follow_invited_members(counted));
             spawn_until(tasks, stop, self.clone().follow_absences());
+            spawn_until(tasks, stop, self.link.clone().run());
         }
         tasks.spawn_boxed(self.duties.clone().run(raft, leadership, members, ready, stop.clone()));
         tasks.spawn_boxed(self.clone().join_datacenter(stop.clone()));
@@ -264,6 +272,11 @@ impl Server {
     /// Returns the part that this server has in the checks of hosts without an agent.
     pub fn external_checks(&self) -> &ExternalChecks {
         &self.external_checks
+    }
+
+    #[doc(hidden)]
+    pub fn link(&self) -> &Link {
+        &self.link
     }
 
     pub fn datacenters(&self) -> &Datacenters {
@@ -303,7 +316,7 @@ impl Server {
 
     /// Lets this server write these config entries as the leader, or copy those of the primary datacenter.
     pub(super) fn enable_entries(&self, entries: &[ConfigEntry]) {
-        let (own, primary) = (&self.identity.datacenter, self.tokens.primary_datacenter().clone());
+        let (own, primary) = (&self.identity.datacenter, self.tokens.configured_primary().clone());
         self.duties.entries.get_or_init(|| match primary == *own {
             true => EntriesTask::Bootstrap { datacenter: primary, entries: entries.into() },
             false => {
@@ -313,9 +326,13 @@ impl Server {
         });
     }
 
-    /// Returns how this server copies the ACLs of the primary datacenter. `None` if it never does that.
+    /// Returns how this server copies the ACLs of the primary datacenter. `None` if it does not.
     pub fn acl_replication(&self) -> Option<AclReplicationStatus> {
-        self.duties.from_primary.as_ref().map(FromPrimary::status)
+        match self.duties.data_source(&self.raft.catalog()) {
+            DataSource::Configured => self.duties.from_primary.as_ref().map(FromPrimary::status),
+            DataSource::Link(_) => Some(self.link.replication_status()),
+            DataSource::Promoted => None,
+        }
     }
 
     pub(super) fn update_coordinate(&self, coordinate: NodeCoordinate) {

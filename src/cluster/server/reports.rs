@@ -97,7 +97,7 @@ pub fn shorten<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> Vec<Probl
 }
 
 /// Text of the entry for the problems that are left out, after their number. Agents of 0.2.0 parse it.
-const FURTHER: &str = " more of this kind; `lictor status` on each host lists all of its own";
+pub const FURTHER: &str = " more of this kind; `lictor status` on each host lists all of its own";
 
 #[cfg(test)]
 mod tests {

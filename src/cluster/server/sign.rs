@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     clock::now,
+    datacenters::known::DatacenterError,
     leader::{Authority, AuthorityTask, IntermediateBody, IntermediateResponse, unix_secs},
     mesh_settings::MeshSettings,
     pki::{LeafRequest, SpiffeId},
@@ -36,9 +37,12 @@ const ATTEMPTS_MAX: usize = 4;
 impl Server {
     pub(crate) fn enable_mesh(&self, settings: MeshSettings) {
         self.duties.authority.get_or_init(|| {
-            let (own, primary) = (self.identity.datacenter.clone(), self.tokens.primary_datacenter().clone());
-            let tokens = self.tokens.agent_tokens().clone();
-            AuthorityTask::new(own, primary, settings.authority.clone(), self.datacenters.clone(), tokens)
+            AuthorityTask::new(
+                self.identity.datacenter.clone(),
+                settings.authority.clone(),
+                self.datacenters.clone(),
+                self.tokens.clone(),
+            )
         });
         self.duties.virtual_range.get_or_init(|| settings.virtual_range);
         self.signing.get_or_init(|| Signing {
@@ -90,10 +94,12 @@ impl Server {
                     "mismatched datacenter (client_dc='{theirs}' server_dc='{own}'); check client has same datacenter set as servers"
                 )));
             } else {
-                let other = self
-                    .datacenters
-                    .get(&request.datacenter)
-                    .map_err(|error| Failure::Other(error.to_string()))?;
+                let other = self.datacenters.get(&request.datacenter).map_err(|error| {
+                    Failure::Other(match error {
+                        DatacenterError::Unknown => error.to_string(),
+                        DatacenterError::Unreachable => error.naming(&request.datacenter),
+                    })
+                })?;
                 let token = self.tokens.for_other_datacenters(request.token.clone());
                 other.write(other.rpc().sign(&SignRequest { token, ..request.clone() })).await.map(Ok)
             };
@@ -112,7 +118,7 @@ impl Server {
     /// Replaces the settings of the authority. The caller has checked the right for that.
     pub fn set_ca_settings(&self, settings: CaSettings) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async move {
-            let primary = self.duties.authority.get().and_then(|task| task.primary().cloned());
+            let primary = self.duties.authority.get().and_then(AuthorityTask::primary);
             if primary.is_some() && self.raft.catalog().ca_state().is_none() {
                 return Err(self.missing_authority());
             }

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, OnceLock,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -29,8 +29,15 @@ use crate::{
     setup::Setup,
     write_error::affects_all_calls,
 };
-use lictor_catalog::{AclRefusal, AclRow, Authorization, Secret, Subscribe, Text, TokenError};
-use lictor_io::telemetry::{Metric, ReadSummary, Summary};
+use lictor_catalog::{
+    AclRefusal, AclRow, Authorization, Secret, Subscribe, Table, Text, TokenError, Watcher,
+    federation::PrimaryRole,
+};
+use lictor_io::{
+    mutex::lock,
+    pace::SLOW,
+    telemetry::{Metric, ReadSummary, Summary},
+};
 use lictor_rpc as rpc;
 use lictor_rpc::{CallError, Failure, TokenRequest, TokenResponse};
 
@@ -42,6 +49,8 @@ pub struct TokenResolver {
     acls: Option<Acls>,
     /// The primary datacenter of the service mesh. It counts only without access control.
     primary_datacenter: OnceLock<Text>,
+    /// The moved role in the secrets of this host. It counts while the catalog of this agent has none.
+    role_in_secrets: Mutex<Option<PrimaryRole>>,
     /// The catalog of this server, or the replica of this client agent.
     source: Arc<dyn Subscribe>,
     /// Finds the leader. `None` on a client agent.
@@ -96,6 +105,7 @@ impl TokenResolver {
             agent_tokens,
             acls,
             primary_datacenter,
+            role_in_secrets: Mutex::default(),
             source,
             router,
             rpc,
@@ -119,7 +129,33 @@ impl TokenResolver {
     }
 
     /// Returns the name of the datacenter that owns the policies, roles, global tokens and config entries.
-    pub fn primary_datacenter(&self) -> &Text {
+    pub fn primary_datacenter(&self) -> Text {
+        self.moved_role().map_or_else(|| self.configured_primary().clone(), |role| role.name)
+    }
+
+    /// Returns the primary role, if an operator has ever moved it.
+    pub(crate) fn moved_role(&self) -> Option<PrimaryRole> {
+        let catalog = self.source.catalog();
+        match catalog.federation().filter(|federation| federation.own == self.identity.datacenter) {
+            Some(federation) => (federation.role.epoch > 0).then(|| federation.role.clone()),
+            None => lock(&self.role_in_secrets).clone(),
+        }
+    }
+
+    pub fn set_role_in_secrets(&self, role: Option<PrimaryRole>) {
+        *lock(&self.role_in_secrets) = role;
+    }
+
+    /// Waits on a server until a condition holds that depends on the role or on the record of the federation.
+    pub(crate) async fn role_changed(&self, has_changed: impl Fn() -> bool) {
+        let mut changes = Watcher::new(&*self.source, vec![Table::Federation.topic()]);
+        while !has_changed() {
+            let _secrets_may_be_new = timeout(SLOW, changes.changed()).await;
+        }
+    }
+
+    /// Returns the primary datacenter in the configuration.
+    pub fn configured_primary(&self) -> &Text {
         let of_mesh = self.primary_datacenter.get().unwrap_or(&self.identity.datacenter);
         self.acls().map_or(of_mesh, |acls| &acls.settings().primary_datacenter)
     }

@@ -75,10 +75,19 @@ table! {
             "test the connection to the primary datacenter";
         AclsNotCopied = "acls_not_copied",
             "the leader cannot copy the tokens, policies and roles of the primary datacenter, so changes of rights do not apply here",
-            "test the connection to that datacenter, and give acl.tokens.replication of the servers the rule acl = \"write\"";
+            "test the connection to that datacenter; in a setup by hand, also give acl.tokens.replication of the servers the rule acl = \"write\"";
         ConfigEntriesNotCopied = "config_entries_not_copied",
             "the leader cannot copy from the primary datacenter, so intentions and config entries may be outdated",
             "test the connection to that datacenter, and the rights of acl.tokens.replication of the servers";
+        PrimaryHasOlderData = "primary_has_older_data",
+            "the primary datacenter has gone back to older data, so this one keeps its own tokens, policies and config entries",
+            "with the name of this datacenter, keep its data with `lictor operator primary move -force NAME`, or follow with `lictor operator primary confirm -datacenter NAME`";
+        DatacenterWaits = "datacenter_waits",
+            "another datacenter has newer data than this primary one, so global writes do not reach it",
+            "keep its data with `lictor operator primary move -force NAME`, or let it follow with `lictor operator primary confirm -datacenter NAME`";
+        WritesLost = "writes_lost",
+            "this former primary datacenter has lost writes in a forced move",
+            "repeat those that `lictor operator primary show` lists here, and then run `lictor operator primary confirm`";
         CatalogLags = "catalog_lags",
             "the catalog of this server, or a replica on this agent, may lack recent changes",
             "check that the servers have a leader, and test their port 8300";
@@ -91,15 +100,21 @@ table! {
     }
 
     /// A server cannot reach [another datacenter](../datacenters.md), and has no replica of it. A blocked port 8300 shows
-    /// only after a query or request for that datacenter. The primary datacenter also reports an invited one that has not
-    /// joined it, as [after a restore](../invitations.md#replace-all-servers).
+    /// only after a query or request for that datacenter. The leader also reports an invited datacenter that gossip does
+    /// not know, and [a lost primary datacenter](status.md#other-datacenters).
     DatacenterUnreachable = "datacenter_unreachable", Problem, is_counted: true {
+        PrimaryUnreachable = "primary_unreachable",
+            "the primary datacenter does not respond or has no leader, so global tokens, policies and config entries cannot change",
+            "check its servers; if it is lost, restore it or run `lictor operator primary move -force NAME`";
+        DatacenterNotInGossip = "datacenter_not_in_gossip",
+            "another datacenter responds to requests but not to gossip, so this server will lose track of its servers",
+            "test port 8302 of its servers";
         DatacenterNotJoined = "datacenter_not_joined",
-            "no server of an invited datacenter has joined this one, so queries for its names fail",
+            "gossip knows no server of an invited datacenter, so DNS for its names is stale or fails",
             "run `lictor join -wan` there with the address of this server, or remove it with `lictor remove -datacenter NAME -all`";
         DatacenterUnreachable = "datacenter_unreachable",
             "this server cannot reach another datacenter and has no replica of it, so queries for its names fail",
-            "test ports 8300 and 8302 of its servers, or remove them with `lictor force-leave -wan NAME.DATACENTER`";
+            "test ports 8300 and 8302 of its servers, or remove it with `lictor remove -datacenter NAME -all` (in a setup by hand, `lictor force-leave -wan NAME.DATACENTER`)";
     }
 
     /// A service has [fewer healthy instances than it needs](../traffic.md#when-too-few-instances-are-healthy). Each agent
@@ -415,6 +430,12 @@ table! {
         GossipUdpBlocked = "gossip_udp_blocked",
             "gossip reaches other agents only over TCP, so changes of members spread slowly",
             "open that port for UDP in the firewalls of this host and of the others";
+        TwoPrimaries = "two_primaries",
+            "several datacenters act as the primary one, so their tokens, intentions and config entries diverge",
+            "set the same primary_datacenter on all servers and restart them; after `lictor operator primary move`, test port 8300 between the datacenters instead";
+        PrimaryWithoutAuthority = "primary_without_authority",
+            "primary_datacenter names this datacenter, but it lacks the agents' CA, so it cannot invite hosts, renew their certificates or rotate",
+            "change the setting back and restart the servers; if the primary datacenter is lost, restore it with `sudo lictor init -restore FILE`";
         WanNotJoined = "wan_not_joined",
             "this server has reached no other datacenter, so queries for their names fail",
             "check the addresses in retry_join_wan, and port 8302";
@@ -573,6 +594,9 @@ table! {
         PublishedPortClosed = "published_port_closed",
             "nothing listens at the port that DNS returns for a service, and its passing check tests another port",
             "correct the port of the service, or add a check of that port";
+        PrimarySettingIgnored = "primary_setting_ignored",
+            "servers of this datacenter ignore their primary_datacenter, because the role has moved",
+            "you can update the setting before their next restart";
         ConfigNotLoaded = "config_not_loaded",
             "a new, changed or deleted configuration file is not loaded yet",
             "run `sudo lictor reload`";

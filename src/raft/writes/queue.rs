@@ -233,7 +233,8 @@ fn is_urgent(command: &Command) -> bool {
         | Command::Session(_)
         | Command::EndLockDelays(_)
         | Command::Acl(_)
-        | Command::Host(_) => true,
+        | Command::Host(_)
+        | Command::Federation(_) => true,
         Command::Txn(ops) => !ops.iter().any(|op| matches!(op, Op::Kv(_))),
         _ => false,
     }

@@ -85,6 +85,8 @@ pub(crate) fn may_use_reserve(command: &Command, catalog: &Catalog) -> bool {
                     | HostWrite::Secrets(_)
             )
         }
+        // A copy can have revocations and new secrets, and is stored as a whole.
+        Command::Federation(_) => true,
         Command::Records { records, .. } => records.is_empty(),
         Command::ConfigEntries(write) => write.only_deletes(),
         Command::Intention(write) => write.only_deletes(),

@@ -196,7 +196,10 @@ async fn check_datacenters(north: &Site, south: &Site, client: &Running, is_want
                         (500, "cross datacenter lock must be created at server agent".into())
                     }
                     "unknown" => (500, format!("{prefix}No path to datacenter")),
-                    "dead" => (500, format!("{prefix}Remote DC has no server currently reachable")),
+                    "dead" => (
+                        500,
+                        format!("{prefix}Remote DC has no server currently reachable (datacenter dead)"),
+                    ),
                     _ => {
                         assert_eq!(comparable(&request, &answer), there, "{line}: as if it was sent there");
                         continue;
@@ -349,7 +352,10 @@ async fn only_reads_are_sent_to_a_second_server() {
     timeout(DEADLINE, received.wait_for(|requests| *requests == 2)).await.unwrap().unwrap();
     silent.rpc.kill();
     let failed = response_of(pending).await;
-    assert_eq!((failed.status, failed.text()), (500, "rpc error making call: stream closed"));
+    assert_eq!(
+        (failed.status, failed.text()),
+        (500, "rpc error making call: stream closed (datacenter south)")
+    );
     assert_eq!(get(other.addr(), "/v1/kv/a?raw").await.text(), "there", "the write was sent only once");
 }
 

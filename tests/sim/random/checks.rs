@@ -12,6 +12,7 @@ use super::{
     fault::Fault,
     followers::compare_with_grpc,
     model::LIMIT,
+    role::Course,
     secondary::Secondary,
     verdict::Observer,
 };
@@ -31,13 +32,19 @@ use lictor_admission::host::{SECRETS_FILE, Stored};
 /// Checks that every kind of write works through two random agents that reach a majority with disk space. Without `is_thorough`,
 /// it leaves out the kinds that wait for anti-entropy or for the copying of ACLs.
 pub fn check_writes(world: &mut World, is_thorough: bool) {
+    check_writes_with_role(world, is_thorough, Course::Stays);
+}
+
+/// Works like [`check_writes`] while the primary role may be in another datacenter.
+pub fn check_writes_with_role(world: &mut World, is_thorough: bool, role: Course) {
     let facts = Facts::of(world);
     let scopes = |at: usize| {
         let (host, mut scopes) = (&world.hosts[at], vec!["datacenter"]);
         let can_save = !host.is_disk_exhausted && !facts.hosts[at].has_sick_disk;
         scopes.extend((is_thorough && can_save && !host.lacks_rights).then_some("agent"));
-        scopes.extend((is_thorough && facts.can_write(at, PRIMARY)).then_some("primary"));
-        scopes.extend((is_thorough && facts.can_write(at, PRIMARY)).then_some("mesh"));
+        if is_thorough && role.allows_global_writes(&facts, at) {
+            scopes.extend(["primary", "mesh"]);
+        }
         facts.can_write(at, &host.datacenter).then_some((at, scopes))
     };
     let agents = fastrand::choose_multiple(world.all().into_iter().filter_map(scopes), 2);

@@ -234,6 +234,16 @@ pub fn select_with_reboot(random: &mut Rng, round: usize, world: &World, leader:
     faults
 }
 
+/// Selects an outage in the datacenter of `leader`. Every second round cuts the datacenters off from each other.
+pub fn select_beside_move(random: &mut Rng, round: usize, world: &World, leader: usize) -> Fault {
+    let mut choice = Choice::new(random, world, leader);
+    if round.is_multiple_of(2) {
+        choice.cut_between_datacenters()
+    } else {
+        OUTAGES[round / 2 % OUTAGES.len()](&mut choice)
+    }
+}
+
 impl<'a> Choice<'a> {
     fn new(random: &'a mut Rng, world: &'a World, leader: usize) -> Self {
         let datacenter = &world.hosts[leader].datacenter;

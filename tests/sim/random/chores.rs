@@ -6,7 +6,11 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use fastrand::Rng;
 use serde_json::json;
 
-use super::{large_keys::LargeKeys, undo::Mistakes};
+use super::{
+    large_keys::LargeKeys,
+    role::{self, Moves},
+    undo::Mistakes,
+};
 use crate::{
     api::Api,
     recorded::{Recorded, SERVICES, SLICES, container, service, slice},
@@ -34,6 +38,10 @@ pub enum Chore {
     Mistakes(Mistakes),
     /// A program rewrites a large key.
     LargeKeys(LargeKeys),
+    /// An operator passes the primary role back and forth.
+    Moves(Moves),
+    /// An operator watches these agents of the secondary datacenter, and confirms the older data of the primary one.
+    Confirmation(Vec<Api>),
 }
 
 const KEYRING: &str = "/v1/operator/keyring";
@@ -87,6 +95,12 @@ impl Chore {
         Chore::Removal { agents: world.hosts.iter().map(|host| host.api).collect(), host, is_removed: false }
     }
 
+    pub fn confirmation(world: &World) -> Chore {
+        Chore::Confirmation(
+            world.hosts.iter().filter(|host| host.datacenter != PRIMARY).map(|host| host.api).collect(),
+        )
+    }
+
     pub fn sources(recorded: Recorded) -> Chore {
         recorded.apply(SERVICES, "ADDED", service("pods"));
         recorded.apply(SLICES, "ADDED", slice("pods", &[]));
@@ -111,6 +125,8 @@ impl Chore {
             Chore::Rotation { .. } => {}
             Chore::Mistakes(mistakes) => mistakes.step(random),
             Chore::LargeKeys(keys) => keys.step(random),
+            Chore::Moves(moves) => moves.step(random),
+            Chore::Confirmation(agents) => role::confirm_if_asked(agents[random.usize(..agents.len())]),
             Chore::Removal { agents, is_removed, .. } => {
                 *is_removed =
                     *is_removed || agents[random.usize(..agents.len())].send("DELETE", STRAY, "").is_ok();
@@ -134,6 +150,8 @@ impl Chore {
         match self {
             Chore::Mistakes(mistakes) => mistakes.finish(world),
             Chore::LargeKeys(keys) => keys.finish(world),
+            Chore::Moves(moves) => moves.finish(world),
+            Chore::Confirmation(_) => {}
             Chore::Rotation { command, former_token } => {
                 let finished = command.finish(ROTATION_TIME);
                 if !finished.is_success() {

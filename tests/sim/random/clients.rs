@@ -1,7 +1,7 @@
 //! Clients that use one agent while faults begin and end, and record what was confirmed to them.
 
 use std::{
-    collections::HashSet,
+    collections::{BTreeSet, HashSet},
     net::Ipv4Addr,
     sync::{
         Mutex,
@@ -36,6 +36,8 @@ pub struct Round {
     pub is_resting: AtomicBool,
     /// The datacenters whose catalogs are about to go back. They may lose what clients send meanwhile.
     pub losing: Mutex<Vec<String>>,
+    /// The datacenters whose global writes go to a primary datacenter that a forced move deposes. These writes may be lost.
+    pub using_deposed_primary: Mutex<BTreeSet<String>>,
     /// Whether sessions and locks stay when a catalog goes back.
     pub keeps_sessions: AtomicBool,
     /// A logical clock, which also provides unique values.
@@ -282,6 +284,8 @@ impl Client<'_> {
             ("PUT", intention.as_str(), json!({"Action": "deny"}), PRIMARY, "/v1/connect/intentions"),
         ];
         let (method, path, body, datacenter, list) = &writes[self.random.usize(..writes.len())];
+        let is_global = (path.starts_with("/v1/acl/") && body["Local"] != true) || *path == intention;
+        let is_deposed = is_global && self.round.using_deposed_primary.lock().unwrap().contains(own);
         if self.api.send(method, path, &body.to_string()).is_ok() {
             let stays = *list == "/v1/session/list" && self.keeps_sessions();
             self.round.kept.lock().unwrap().push(Kept {
@@ -289,7 +293,7 @@ impl Client<'_> {
                 list,
                 name,
                 time: now(),
-                may_be_lost: !stays && self.losing.iter().any(|losing| losing == datacenter),
+                may_be_lost: is_deposed || !stays && self.losing.iter().any(|losing| losing == datacenter),
             });
         }
     }

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{
     doubles,
     model::Suspension,
-    routine, services,
+    role, routine, services,
     storm::{self, lose_power},
     tokens::{TokenFault, User},
 };
@@ -23,7 +23,7 @@ use crate::{
         security::ROOT,
         system::{say, thread},
     },
-    world::{NAME_SUFFIXES, World},
+    world::{NAME_SUFFIXES, PRIMARY, World},
 };
 
 /// A fault. The numbers are hosts.
@@ -99,6 +99,10 @@ pub enum Fault {
     },
     /// A server loses its data, creates another datacenter with the same name, and an operator joins it.
     Foreign(usize),
+    /// The datacenters are cut off from each other, and an operator makes the second one primary.
+    ForceMove,
+    /// This many milliseconds pass before the next fault begins.
+    Pause(u64),
 }
 
 impl Fault {
@@ -113,6 +117,14 @@ impl Fault {
             }
             _ => None,
         }
+    }
+
+    /// Returns whether the secondary datacenter may wait for an operator, because the primary one returns with older data.
+    /// It never may after a restore into running servers.
+    pub fn needs_confirmation(&self, world: &World) -> bool {
+        matches!(self, Fault::RollBack(_) | Fault::Recover(_))
+            && world.hosts[0].is_invited
+            && self.loses_writes(world).is_some_and(|datacenter| datacenter == PRIMARY)
     }
 
     /// Returns the rules for answers that do not hold during this fault.
@@ -156,6 +168,7 @@ impl Fault {
                 | RestoreWritten(_)
                 | Recover(_)
                 | Storm(_)
+                | Pause(_)
         )
     }
 
@@ -341,6 +354,8 @@ impl Fault {
                 restart(world, &others, forget_other_datacenters);
             }
             Fault::Storm(faults) => storm::blow(world, &mut Rng::new(), *faults),
+            Fault::ForceMove => role::force_move(world),
+            Fault::Pause(millis) => thread::park_timeout(Duration::from_millis(*millis)),
             Fault::Recover(at) => recover(world, *at),
             Fault::Token(fault) => fault.begin(world),
             Fault::StepClock { of, is_everywhere, hours } => {
@@ -396,6 +411,7 @@ impl Fault {
             Fault::NoDescriptors(at) => world.network.machine(*at).set_descriptors_free(true),
             Fault::Freeze(at) if world.hosts[*at].is_frozen => world.set_frozen(*at, false),
             Fault::FillDisk { hosts, .. } => hosts.iter().for_each(|at| world.free_disk(*at)),
+            Fault::ForceMove => role::accept_lost_writes(world),
             Fault::Token(fault) => fault.end(world),
             Fault::StepClock { .. } | Fault::Storm(_) => storm::calm(world),
             Fault::SlowDisk(hosts, _) => {

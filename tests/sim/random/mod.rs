@@ -24,6 +24,7 @@ pub mod rejections;
 mod repeats;
 mod replicas;
 mod reports;
+mod role;
 mod routine;
 mod secondary;
 mod services;
@@ -33,7 +34,6 @@ mod small;
 mod solo;
 mod states;
 mod storm;
-mod stranded;
 mod tokens;
 mod trial;
 pub mod undo;
@@ -46,11 +46,13 @@ use self::{
     chores::Chore,
     doubles::beside_a_double,
     fault::Fault,
+    role::Course,
     setup::Setup,
     small::{reboot_beside_fault, single_server},
     trial::Trial,
 };
 use crate::{
+    exceptions::Exception,
     simulator::seed,
     world::{PRIMARY, Size},
 };
@@ -67,6 +69,7 @@ scenarios![
     beside_a_double: 0..4,
     restore_under_locks: 0..2,
     overload: 0..2,
+    moving_role: 0..2,
 ];
 
 const TWO_DATACENTERS: &[Size] = &[(3, 2), (3, 1)];
@@ -154,6 +157,34 @@ fn restore_under_locks() {
         let agents = trial.world.agents([PRIMARY, "dc2"][seed() as usize % 2]);
         let fault = Fault::RestoreWritten(agents[random.usize(..agents.len())]);
         trial.go_through(&[fault], random);
+    });
+}
+
+/// Even seeds pass the primary role back and forth during a cut or another outage. Odd seeds force a move during a cut.
+/// In the first two of every four seeds, a rotation runs as well.
+fn moving_role() {
+    let mut random = Rng::with_seed(seed());
+    let mut sizes = [(1, 1), (3, 1)];
+    random.shuffle(&mut sizes);
+    let role = if seed().is_multiple_of(2) { Course::Alternates } else { Course::Splits };
+    let rotates = seed() % 4 < 2;
+    let selected = Setup::select_small(&mut random, &sizes);
+    let setup = Setup {
+        role,
+        rotates,
+        changes_key: false,
+        removes_host: selected.removes_host && !rotates,
+        ..selected
+    };
+    Exception::MoveWithLostData.count();
+    Trial::run(&setup, |trial| {
+        let leader = trial.world.leader([PRIMARY, "dc2"][random.usize(..2)]);
+        let fault = match role {
+            Course::Splits => Fault::ForceMove,
+            _ => choice::select_beside_move(&mut random, seed() as usize / 4, trial.world, leader),
+        };
+        // The pause lets the fault meet any step of the rotation, and any of the moves.
+        trial.go_through(&[fault, Fault::Pause(random.u64(..15_000))], random);
     });
 }
 

@@ -7,7 +7,9 @@ use super::{
     doubles::Double,
     external,
     followers::{GRPC_CONFIG, Kind},
-    parents, records, secondary, services,
+    parents, records,
+    role::Course,
+    secondary, services,
     solo::{self, Placement},
 };
 use crate::{
@@ -43,6 +45,7 @@ pub struct Setup {
     pub changes_key: bool,
     pub removes_host: bool,
     pub rotates: bool,
+    pub role: Course,
     pub followers: Vec<Kind>,
 }
 

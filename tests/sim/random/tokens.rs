@@ -86,6 +86,11 @@ impl TokenFault {
                     world.api(at).put("/v1/agent/check/fail/service:job", "")
                 });
             }
+            User::Replication if world.hosts[0].is_invited => {
+                // The link between invited datacenters needs no token.
+                delete(world, REVOKED);
+                wait_for_deletion(world);
+            }
             User::Replication => {
                 // The secondary datacenter may copy one further change, with the request that was already waiting.
                 world.wait("a failed copy", |world| {
@@ -127,9 +132,7 @@ impl TokenFault {
                     world.api(at).put("/v1/agent/service/deregister/job", "")
                 });
             }
-            User::Replication => world.wait("the copy of a deletion", |world| {
-                expect(world.all().into_iter().all(|at| !accepts(world, at, REVOKED)))
-            }),
+            User::Replication => wait_for_deletion(world),
         }
     }
 
@@ -166,6 +169,12 @@ fn replicate_with(world: &mut World, secret: &str) {
         };
         world.wait("the token for replication", set);
     }
+}
+
+fn wait_for_deletion(world: &mut World) {
+    world.wait("the copy of a deletion", |world| {
+        expect(world.all().into_iter().all(|at| !accepts(world, at, REVOKED)))
+    });
 }
 
 fn accepts(world: &World, at: usize, secret: &str) -> bool {

@@ -7,6 +7,7 @@ use fastrand::Rng;
 use super::{
     checks::{
         check_answers, check_https, check_kept, check_members, check_replicas, check_secondary, check_writes,
+        check_writes_with_role,
     },
     chores::Chore,
     clients::{Client, FIXED, Kept, Round},
@@ -20,13 +21,13 @@ use super::{
     model::{LIMIT, Suspension},
     parents::check_parents,
     policy, records, repeats, replicas, reports,
+    role::{Course, Moves},
     secondary::Secondary,
     services,
     setup::Setup,
     sizes::Sizes,
     solo,
     states::check_states,
-    stranded,
     tokens::User,
     undo::Mistakes,
     verdict::{check_green, check_lasting_faults},
@@ -113,6 +114,11 @@ impl Trial<'_> {
         }
         self.chores.extend(self.setup.has_records.then(|| Chore::Mistakes(Mistakes::new(self.world))));
         self.chores.extend(self.setup.has_large_keys.then(|| Chore::LargeKeys(LargeKeys::new(self.world))));
+        self.chores
+            .extend((self.setup.role == Course::Alternates).then(|| Chore::Moves(Moves::new(self.world))));
+        if faults.iter().any(|fault| fault.needs_confirmation(self.world)) {
+            self.chores.push(Chore::confirmation(self.world));
+        }
         let goes_back = faults.iter().any(|fault| matches!(fault, Fault::RollBack(hosts) if hosts.len() > 1));
         if Exception::RepeatedSerials.excuses(goes_back) {
             self.secondary.allow_repeated_serials();
@@ -123,6 +129,9 @@ impl Trial<'_> {
         let round = Round::new();
         round.losing.lock().unwrap().clone_from(&losing);
         round.keeps_sessions.store(matches!(faults, [Fault::RestoreWritten(_), ..]), Relaxed);
+        if self.setup.role == Course::Splits {
+            *round.using_deposed_primary.lock().unwrap() = self.world.datacenters();
+        }
         let mut chores = std::mem::take(&mut self.chores);
         thread::scope(|scope| {
             for client in clients(self.world, &self.watch, &round, faults, &mut random) {
@@ -143,9 +152,11 @@ impl Trial<'_> {
             self.watch.set_suspensions(suspensions);
             let dials = Dials::read(self.world);
             self.begin_faults(&round, faults, &snapshots, &mut random);
+            round.using_deposed_primary.lock().unwrap().retain(|datacenter| datacenter == PRIMARY);
             self.check_in_faults(&round, faults, &mut random);
             round.is_resting.store(false, Relaxed);
             self.heal(faults);
+            round.using_deposed_primary.lock().unwrap().clear();
             dials.check(self.world, &losing);
             round.is_over.store(true, Relaxed);
         });
@@ -210,11 +221,6 @@ impl Trial<'_> {
         }
         let end = now() + FAULT_MIN;
         let lasts = faults.iter().any(Fault::lasts);
-        let stopped = stranded::find_suspect(world, faults).filter(|(at, defect)| {
-            round.is_resting.store(true, Relaxed);
-            stranded::stop_if_stranded(world, *at, *defect)
-        });
-        round.is_resting.store(false, Relaxed);
         if lasts && random.bool() {
             let at = faults[0].hampered_host().unwrap_or_else(|| random.usize(..world.hosts.len()));
             say(&format!("{} stops its instance", world.hosts[at].name));
@@ -229,7 +235,7 @@ impl Trial<'_> {
         self.external.iter_mut().for_each(|external| external.check_change(world));
         // These writes wait for their copies in the secondary datacenter.
         if !Exception::LacksRights.excuses(uses_token(faults, User::Replication)) {
-            check_writes(world, true);
+            check_writes_with_role(world, true, self.setup.role);
         }
         if lasts {
             round.is_resting.store(true, Relaxed);
@@ -237,9 +243,6 @@ impl Trial<'_> {
             check_lasting_faults(world, &Vec::from_iter(faults.iter().flat_map(Fault::dead_hosts).copied()));
             replicas::check_current(world);
             replicas::check_stored(world);
-        }
-        if let Some((at, _)) = stopped {
-            world.start(at);
         }
     }
 

@@ -14,7 +14,7 @@ use super::{
     refusals::{has_secrets, join_as_ivy, request_of, revoke},
     slips::delete_token,
     stranded::mesh_roots,
-    wire::{FalseServer, Key, ask, fetch, saved_secrets},
+    wire::{FalseServer, Key, ask, fetch, saved_secrets, unlink},
 };
 use crate::{
     simulator::{links::links, seed},
@@ -253,6 +253,7 @@ fn host_asks_all_servers_if_the_first_one_is_unknown() {
 
 fn secondary_server_waits_for_the_primary_datacenter_if_a_neighbour_has_no_news() {
     let (mut oak, mut far) = server_and_host("far", &["-datacenter=dc2"]);
+    unlink(&mut far);
     let neighbour = ScriptedServer::start(fresh_address(), &far, Offer::of(saved_secrets(&far)));
     ScriptedServer::replace(&mut oak, Offer::version(&far, NEWER).delayed());
     restart_with_servers(&mut far, &[neighbour.server.address]);
@@ -262,6 +263,7 @@ fn secondary_server_waits_for_the_primary_datacenter_if_a_neighbour_has_no_news(
 
 fn named_primary_server_overrules_the_neighbours_for_an_hour() {
     let (mut oak, mut far) = server_and_host("far", &["-datacenter=dc2"]);
+    unlink(&mut far);
     let neighbour = ScriptedServer::start(fresh_address(), &far, Offer::default());
     ScriptedServer::replace(&mut oak, Offer::version(&far, NEWER));
     restart_with_servers(&mut far, &[neighbour.server.address]);
@@ -317,7 +319,9 @@ fn host_completes_a_step_only_with_a_current_credential_and_leaf() {
 }
 
 fn secondary_server_waits_until_its_catalog_has_its_new_token() {
-    let (mut oak, far) = server_and_host("far", &["-datacenter=dc2"]);
+    let (mut oak, mut far) = server_and_host("far", &["-datacenter=dc2"]);
+    unlink(&mut far);
+    sleep(5);
     let hands_out_secrets = || has_secrets(&fetch(&far, &Key::of(&far), request_of("dc2", "far")));
     assert!(hands_out_secrets());
     let secrets = HostSecrets {
@@ -473,14 +477,17 @@ fn server_without_a_leader_removes_no_ephemeral_host() {
     assert!(!accepts(&oak, &fen.token("host")));
 }
 
+/// The primary datacenter is lost at the step of a rotation in which the token of a host cannot remove it.
 fn deferred_removal_of_an_ephemeral_host_is_reported() {
-    let (mut oak, mut far) = server_and_host("far", &["-datacenter=dc2"]);
-    slow_down_probes(&mut far);
-    Site::joined("fen", &[&oak.invite(&["-datacenter=dc2", "-ephemeral"])]).stop();
-    sleep(10);
-    ScriptedServer::replace(&mut oak, Offer::default());
+    let (mut oak, far) = server_and_host("far", &["-datacenter=dc2"]);
+    let mut fen = Site::joined("fen", &[&oak.invite(&["-datacenter=dc2", "-ephemeral"])]);
+    let command = Process::start(&mut oak.command(&["rotate", "-yes"]));
+    far.agent.as_ref().unwrap().wait_for_log("step=LockOut");
+    oak.agent = None;
+    drop(command);
+    fen.stop();
     sleep(100);
-    let (_, problems) = far.request(&oak.token("admin"), "GET", "/v1/agent/problems", "");
+    let (_, problems) = far.request(&far.token("host"), "GET", "/v1/agent/problems", "");
     assert!(problems.contains("ephemeral_hosts_not_removed"), "{problems}");
 }
 

@@ -383,7 +383,7 @@ fn each_of_two_datacenters_survives_the_loss_of_its_servers() {
     far.run(&["snapshot", "save", &admin, &second]).success();
     drop(far);
     let refused = run(&mut Site::new("fen").init(&["-restore", &second, "-datacenter=dc2"]));
-    assert!(refused.stderr.contains("starts with a new invitation"), "{}", refused.text());
+    assert!(refused.stderr.contains("run `lictor invite -datacenter dc2`"), "{}", refused.text());
     oak.run(&["remove", "-datacenter=dc2", "far"]).success();
     sleep(240);
     let fen = Site::joined("fen", &[&oak.invite(&["-datacenter=dc2"])]);

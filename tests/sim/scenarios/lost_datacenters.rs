@@ -64,6 +64,9 @@ fn restore_primary(is_snapshot_older: bool) {
     }
     if is_snapshot_older {
         elm.run(&["remove", &admin, "oak"]).success();
+        // The snapshot lacks the entry that blocks the certificate of ash.
+        others[0].wait_for_problem(&["dc2 has changes that dc1 lacks"]);
+        others[0].run(&["operator", "primary", "confirm", "-yes", &admin]).success();
     }
     sleep(120);
     elm.wait_for_name("web.service.dc2.consul.", &others.each_ref());

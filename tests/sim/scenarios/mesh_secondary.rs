@@ -111,7 +111,7 @@ fn check_joining(has_own_mesh: bool) {
 }
 
 fn datacenter_without_the_primary_one_reports_it_and_signs_for_no_unknown_token() {
-    const PROBLEM: &str = "cannot copy from the primary datacenter";
+    const PROBLEM: &str = "the primary datacenter north";
     let (mut north, mut south) = (start_north(), Host::new("elm"));
     let hcl = r#"acl { enable_token_replication = false, down_policy = "allow" }"#;
     start_secondary(&mut south, &north, hcl);

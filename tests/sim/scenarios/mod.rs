@@ -44,12 +44,18 @@ mod mesh_state;
 mod metrics;
 mod named_ports;
 mod near;
+mod older_primary;
 mod only_server;
+mod outage_reports;
 mod outages;
 mod overload;
+mod own_hosts;
+mod primary_commands;
+mod primary_role;
 mod problems;
 mod read_replicas;
 mod refusals;
+mod regions;
 mod remote_requests;
 mod removals;
 mod repairs;
@@ -123,9 +129,14 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     mesh_state::SCENARIOS,
     metrics::SCENARIOS,
     named_ports::SCENARIOS,
+    older_primary::SCENARIOS,
     only_server::SCENARIOS,
+    outage_reports::SCENARIOS,
     outages::SCENARIOS,
     overload::SCENARIOS,
+    own_hosts::SCENARIOS,
+    primary_role::SCENARIOS,
+    primary_commands::SCENARIOS,
     problems::SCENARIOS,
     read_replicas::SCENARIOS,
     refusals::SCENARIOS,

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::{
     slips::{assert_needs_force, delete_token},
     stranded::save,
-    wire::{Key, Reply, ask, ask_from, fetch, relay, saved_secrets},
+    wire::{Key, Reply, ask, ask_from, fetch, relay, saved_secrets, unlink},
 };
 use crate::{
     simulator::{disk::Syncs, links::links, tcp},
@@ -216,16 +216,26 @@ fn removed_server_hands_out_no_secrets() {
 
 fn secondary_server_leaves_to_the_primary_datacenter_what_it_may_not_know() {
     let oak = Site::joined("oak", &[]);
-    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    let mut far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    sleep(15);
+    assert!(
+        !has_secrets(&fetch(&far, &Key::of(&oak), request_of("dc1", "oak"))),
+        "a copy may lack the removal of oak"
+    );
+    unlink(&mut far);
     sleep(5);
     let key = Key::of(&far);
     let plain = || SecretsRequest { key: key.public(), ..request_of("dc2", "far") };
     assert!(!is_from_leader(fetch(&far, &key, plain())));
-    assert!(is_from_leader(fetch(&far, &key, SecretsRequest { number: u64::MAX, ..plain() })));
-    assert!(is_from_leader(fetch(&far, &key, SecretsRequest { needs_credential: true, ..plain() })));
-    assert!(is_from_leader(fetch(&far, &Key::of(&oak), request_of("dc1", "oak"))));
+    let needs_primary = |key, request| {
+        fetch(&far, key, request).is_err_and(|error| error.contains("the primary datacenter dc1"))
+    };
+    let key_of_oak = Key::of(&oak);
+    assert!(needs_primary(&key, SecretsRequest { number: u64::MAX, ..plain() }));
+    assert!(needs_primary(&key, SecretsRequest { needs_credential: true, ..plain() }));
+    assert!(needs_primary(&key_of_oak, request_of("dc1", "oak")));
 
-    // Only the primary datacenter believes that another server has checked the signature.
+    // Only a server with the authority believes that another server has checked the signature.
     let unsigned = HostAction::Secrets(plain().into());
     assert!(has_secrets(&relay(&oak, &oak, unsigned.clone())));
     assert!(!has_secrets(&relay(&oak, &far, unsigned)));
@@ -241,13 +251,17 @@ fn secondary_server_with_an_outdated_catalog_hands_out_no_wrong_secrets() {
     assert!(has_secrets(&fetch_for_fen()));
     machine(&far.address.to_string()).disk.set_syncs(Syncs::Hang);
 
-    let key = Key::create();
-    join_as_ivy(far.address, &invitation, Some(&key));
-    assert!(!has_secrets(&fetch(&far, &key, request_of("dc2", "ivy"))), "dc2 would reject the token");
-
+    let former_keys = fen.keys("local");
     assert_eq!(revoke(&oak, "dc2/fen"), 200);
     sleep(15);
-    assert!(!has_secrets(&fetch_for_fen()), "a removed host has the new gossip key");
+    let Ok(HostResponse::Secrets(response)) = fetch_for_fen() else {
+        panic!("dc2 has not stored the removal")
+    };
+    assert_eq!(*response.secrets.lan_keys[0].0, former_keys[0], "a removed host has the new gossip key");
+
+    machine(&far.address.to_string()).disk.set_syncs(Syncs::Work);
+    sleep(30);
+    assert!(!has_secrets(&fetch_for_fen()) && !far.keys("local").contains(&former_keys[0]));
 }
 
 fn host_gets_neither_the_name_nor_the_address_of_another_node() {

@@ -86,7 +86,7 @@ fn removed_hosts_do_not_return() {
             assert_eq!(read(&oak, path).trim(), "null");
         }
     }
-    let printed = oak.run(&["events"]).success();
+    let printed = far.run(&["events", "-token", &admin]).success();
     let is_removal =
         |line: &str| line.contains("host 'fir' was removed from dc2") && line.ends_with("via far)");
     assert!(printed.lines().any(is_removal), "{printed}");

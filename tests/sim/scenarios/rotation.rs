@@ -342,9 +342,9 @@ fn server_that_missed_a_rotation_keeps_answering_for_another_datacenter() {
     links().heal();
     links().cut_off(fog.address, &[far.address, fen.address]);
     watch_name(&[&fog], WEB_IN_DC1, &[&oak], 40);
-    assert!(fog.log().contains("following a rotation"), "{}", fog.log());
     links().heal();
     watch_name(&[&fog], WEB_IN_DC1, &[&oak], 40);
+    assert!(fog.log().contains("following a rotation"), "{}", fog.log());
     let ash = Site::joined("ash", &[&oak.invite(&[])]);
     fog.wait_for_name(WEB_IN_DC1, &[&oak, &ash]);
 }

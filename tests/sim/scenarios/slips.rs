@@ -84,9 +84,7 @@ fn repeated_rotation_ends_the_local_tokens_of_another_datacenter() {
     let local = local["SecretID"].as_str().unwrap();
 
     let oak = restore_in_place(oak, &snapshot, &admin);
-    far.agent = None;
-    fs::remove_file(far.folder.join("data/host-secrets.json")).unwrap();
-    far.restart();
+    super::two_sets::rejoin(&mut far, &oak);
     sleep(30);
     oak.wait_for_name("web.service.dc2.consul.", &[&far]);
     assert!(works(&far, local));

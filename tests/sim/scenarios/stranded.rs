@@ -190,7 +190,11 @@ fn second_datacenter_works_for_a_year_without_the_primary_one() {
     drop(oak);
     all.iter().for_each(|site| set_clock(site, 12));
     sleep(60);
-    all[0].wait_for_problem(&["certificate_not_renewed", "HTTPS", "valid until"]);
+    all[0].wait_for_problem(&["dc1 has been unavailable"]);
+    assert!(
+        !all[0].run(&["status"]).text().contains("HTTPS"),
+        "the datacenter renews that certificate itself"
+    );
     assert!(all[0].request(&admin, "GET", "/v1/agent/metrics", "").1.contains(".https.cert.expiry"));
 
     all.iter_mut().for_each(|site| site.agent = None);
@@ -200,7 +204,7 @@ fn second_datacenter_works_for_a_year_without_the_primary_one() {
     }
     all[3].define(&serde_json::json!({"name": "db"}));
     all.iter().for_each(|site| site.wait_for_name("db.service.consul.", &[&all[3]]));
-    all[0].wait_for_problem(&["its intermediate ends at"]);
+    all[0].wait_for_problem(&["intermediate certificate is valid until 2030-12-31"]);
 }
 
 fn primary_datacenter_is_restored_at_its_old_address() {
@@ -219,5 +223,8 @@ fn primary_datacenter_is_restored_at_its_old_address() {
 
     links().heal();
     oak.wait_for_name("web.service.dc2.consul.", &[&far, &fig, &fox]);
+    // The snapshot lacks the entry that blocks the removed host.
+    far.wait_for_problem(&["dc2 has changes that dc1 lacks"]);
+    far.run(&["operator", "primary", "confirm", "-yes", "-token", &admin]).success();
     [&oak, &far].iter().for_each(|site| site.wait_for_status(Finished::is_success));
 }

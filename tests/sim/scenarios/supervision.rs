@@ -124,6 +124,9 @@ fn datacenter_whose_only_server_dies_is_a_problem_until_it_is_removed() {
     sleep(240);
     assert_problem(&ash, &["datacenter_unreachable oak", "gossip reaches none", "force-leave -wan"]);
     oak.run(&["force-leave", "-token", &oak.token("admin"), "-wan", "far.dc2"]).success();
+    sleep(60);
+    assert_problem(&ash, &["datacenter_unreachable", "datacenter dc2", "lictor remove"]);
+    oak.run(&["remove", "-datacenter=dc2", "-all", "-yes"]).success();
     ash.wait_for_status(Finished::is_success);
 }
 

@@ -129,7 +129,7 @@ fn reboot(server: &mut Site) {
 }
 
 #[track_caller]
-fn rejoin(host: &mut Site, server: &Site) {
+pub fn rejoin(host: &mut Site, server: &Site) {
     host.run(&["rejoin", &server.address.to_string()]).success();
     host.restart();
 }

@@ -85,7 +85,7 @@ impl Source for Https {
         });
         let mut problem = None;
         if let Some((raft, origin)) =
-            context.cluster.raft().filter(|_| context.is_in_primary()).zip(origin.as_ref())
+            context.cluster.raft().filter(|_| context.has_authority()).zip(origin.as_ref())
         {
             let domain = context.settings.domain();
             let signed = sign_https(&raft.catalog(), (&request, origin), &domain, now_secs());

@@ -63,8 +63,8 @@ impl Source for Invited {
         };
         let mut problem = None;
 
-        // A server of the primary datacenter has the authority itself.
-        if let Some(raft) = context.cluster.raft().filter(|_| context.is_in_primary()) {
+        // A server signs its own certificate if it can.
+        if let Some(raft) = context.cluster.raft().filter(|_| context.has_authority()) {
             let claim = Claim { token: &token, node: &identity.node_name, is_server: identity.server };
             let domain = context.settings.domain();
             let signed = sign_host(&raft.catalog(), claim, &created.request, &domain, now_secs());
@@ -80,7 +80,7 @@ impl Source for Invited {
             Ok(client) => clients.push(client),
             Err(error) => problem = Some(error.to_string()),
         }
-        if identity.server && !context.is_in_primary() {
+        if identity.server && !context.has_authority() {
             clients.push(context.cluster.rpc().clone());
         }
         let action = HostAction::Sign {

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::time::timeout;
 
-use super::{FollowedPool, Follower, SPREAD_PER_MEMBER};
+use super::{FollowedPool, Follower, SPREAD_PER_MEMBER, wan_number};
 use crate::{
     context::Context,
     decide::progress::{self, FOLLOWER_TAG, Patience, Progress, Stage, TAG},
@@ -49,6 +49,10 @@ impl Follower {
             return;
         }
         stored.apply_trust(&context.tls);
+        context
+            .cluster
+            .token_resolver()
+            .set_role_in_secrets(stored.fetched().and_then(|own| own.role.clone()));
         if stored.removed_servers != former.removed_servers {
             stored.refuse_removed_servers(&context.tls);
         }
@@ -71,12 +75,18 @@ impl Follower {
         let (context, keeper) = (self.fetcher.context.clone(), self.fetcher.keeper.clone());
         let (stored, is_server) = (keeper.stored(), context.cluster.identity().server);
         let Some(secrets) = &stored.secrets else { return self.save().await };
+        let number_in = |kind| if kind == Kind::Lan { secrets.number } else { wan_number(secrets) };
+        let fetched = self.search.fetched;
         for pool in &mut self.pools {
             if pool.proves_until.take_if(|until| *until <= now()).is_some() {
                 pool.pool.set_control(keeper.control(pool.kind)).await;
             }
-            let announced =
-                pool.announced().into_iter().filter(|it| it.number == secrets.number).map(Progress::key_step);
+            let number = fetched.filter(|_| pool.kind == Kind::Wan).unwrap_or(number_in(pool.kind));
+            let announced = pool
+                .announced()
+                .into_iter()
+                .filter(|progress| progress.number == number)
+                .map(Progress::key_step);
             pool.steps.of_servers = announced.fold(pool.steps.of_servers, KeyStep::max);
             let kind = pool.kind;
             pool.steps.advance(&pool.pool, is_server, &|| entitled_hosts(&context, kind, secrets)).await;
@@ -118,7 +128,7 @@ impl Follower {
                 _ if pool.steps.is_done() => Stage::Keys(KeyStep::Drop),
                 step => Stage::Keys(step.unwrap_or_default()),
             };
-            pool.announce(Progress { number: secrets.number, stage }).await;
+            pool.announce(Progress { number: number_in(pool.kind), stage }).await;
         }
     }
 
@@ -142,7 +152,9 @@ impl Follower {
             tokens.0 = cluster.tokens().own();
         }
         let locked = (secrets.rotation.number, RotationStep::LockOut);
-        if catalog.map(|catalog| catalog.rotation()).is_some_and(|own| (own.number, own.step) >= locked) {
+        if secrets.primary_number.is_some()
+            || catalog.map(|catalog| catalog.rotation()).is_some_and(|own| (own.number, own.step) >= locked)
+        {
             tokens.1 = secrets.replication_token.clone();
         }
         tokens
@@ -203,8 +215,7 @@ impl Follower {
             self.store(|stored| stored.servers = servers).await;
         }
         if self.fetcher.is_secondary_server() && self.sees_primary() {
-            let servers =
-                BTreeSet::from_iter(self.fetcher.current_servers().into_iter().map(|(server, _)| server));
+            let servers = BTreeSet::from_iter(self.fetcher.primary_servers_in_gossip());
             if !servers.is_subset(&stored.primary_servers) {
                 self.store(|stored| stored.primary_servers = servers).await;
             }
@@ -273,10 +284,10 @@ async fn announce_role(context: &Context, secrets: &HostSecrets) {
     }
 }
 
-/// Returns whether this server leads a datacenter that awaits none of its hosts.
+/// Returns whether this server leads a datacenter that awaits none of its hosts, and has no unsent secrets.
 fn speaks_for_datacenter(context: &Context, secrets: &HostSecrets) -> bool {
     let Some(raft) = context.cluster.raft().filter(|raft| raft.is_leader()) else { return false };
-    awaited(context, &raft.catalog(), secrets.into()).is_empty()
+    secrets.number == wan_number(secrets) && awaited(context, &raft.catalog(), secrets.into()).is_empty()
 }
 
 /// Returns the values from which the [`Control`] of a pool is built.

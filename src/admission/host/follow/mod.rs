@@ -3,9 +3,10 @@
 mod apply;
 mod removals;
 mod report;
+mod wan_keys;
 
 use std::{
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     pin::pin,
     sync::Arc,
     time::{Duration, Instant},
@@ -67,6 +68,7 @@ struct Follower {
     saves: Job,
     removal_saves: Job,
     digests: removals::Digests,
+    search: wan_keys::Search,
     /// The requests that no round waits for, each with the state at its start. Their time limits and pauses limit their number.
     pending: JoinSet<(Arc<Stored>, Answer)>,
     /// Changes when a server rejects the certificate of this agent.
@@ -147,6 +149,13 @@ pub async fn follow(context: Arc<Context>, keeper: Arc<Keeper>, joins: Joins) {
 impl Follower {
     fn new(fetcher: Fetcher, rejections: watch::Receiver<()>) -> Follower {
         let (context, stored) = (&fetcher.context, fetcher.keeper.stored());
+        context
+            .cluster
+            .token_resolver()
+            .set_role_in_secrets(stored.fetched().and_then(|own| own.role.clone()));
+        if let Some(server) = context.cluster.server() {
+            server.link().set_abandoned(stored.abandoned.ids.clone());
+        }
         let managed = stored.secrets.as_ref().filter(|secrets| secrets.are_managed);
         let pools = [(Kind::Lan, Some(&context.pool)), (Kind::Wan, context.wan_pool.as_ref())];
         let pools = pools.into_iter().filter_map(|(kind, pool)| {
@@ -180,6 +189,7 @@ impl Follower {
             saves: context.cluster.supervisor().job(Code::SecretsNotSaved),
             removal_saves: context.cluster.supervisor().job(Code::RemovedServersNotSaved),
             digests: removals::Digests::default(),
+            search: wan_keys::Search::default(),
             rejections,
             pending: JoinSet::new(),
             events: context.pool.events(),
@@ -196,6 +206,7 @@ impl Follower {
         }
         self.follow_event().await;
         self.fetch_if_needed().await;
+        self.follow_wan_keys().await;
         self.remember_addresses().await;
         self.forget_reinstated().await;
         self.apply().await;
@@ -288,9 +299,16 @@ impl Follower {
     /// Returns the newest version of the secrets on a living server or in the own catalog. `None` if no server has any.
     fn announced_number(&self) -> Option<u64> {
         let context = &self.fetcher.context;
-        let raft = context.cluster.raft().filter(|_| context.is_in_primary());
+        let raft = context.cluster.raft().filter(|_| context.has_authority());
         let stored = raft.and_then(|raft| Some(raft.catalog().agents_authority()?.shared.number));
-        let announced = self.pools.iter().flat_map(FollowedPool::announced);
+        // With the link, the versions of other datacenters arrive through the catalog.
+        let is_linked =
+            self.fetcher.is_linked_server() || raft.is_some_and(|raft| raft.catalog().federation().is_some());
+        let announced = self
+            .pools
+            .iter()
+            .filter(|pool| pool.kind == Kind::Lan || !is_linked)
+            .flat_map(FollowedPool::announced);
         announced.map(|progress| progress.number).chain(stored).max()
     }
 
@@ -299,15 +317,13 @@ impl Follower {
         let Context { cluster, pool, wan_pool, .. } = &*self.fetcher.context;
         match cluster.server() {
             None => !*pool.admitted().borrow() || cluster.other_live_servers().is_empty(),
-            Some(_) if self.fetcher.is_secondary_server() && wan_pool.is_some() && !self.sees_primary() => {
-                true
-            }
+            Some(_) if self.fetcher.asks_primary() && wan_pool.is_some() && !self.sees_primary() => true,
             Some(_) => cluster.leader().is_none(),
         }
     }
 
     fn sees_primary(&self) -> bool {
-        let primary = self.fetcher.context.cluster.token_resolver().primary_datacenter();
+        let primary = &self.fetcher.context.cluster.token_resolver().primary_datacenter();
         let servers = self.pools.last().map(|wan| wan.servers.get()).unwrap_or_default();
         servers.values().any(|server| server.status == Status::Alive && server.tag("dc") == Some(primary))
     }
@@ -337,6 +353,10 @@ impl Follower {
     /// Asks a server that an operator has named. The other hosts get its address while they still understand this one.
     async fn follow_hint(&mut self, Hint { addresses, kind, reply }: Hint) {
         let further = self.candidates(&addresses, kind);
+        if kind == Kind::Wan && self.fetcher.is_linked_server() {
+            let _caller_is_gone = reply.send(self.follow_named_primary(further).await);
+            return;
+        }
         let named_before = self.fetcher.primary_named_at;
         if kind == Kind::Wan {
             self.fetcher.primary_named_at = Some(now().into());
@@ -424,6 +444,14 @@ impl Follower {
         if let Some(former) = former.secrets.as_ref().filter(|_| secrets.credential.is_empty()) {
             secrets.credential.clone_from(&former.credential);
         }
+        // Without a new copy, the WAN keys of this server are at least as new as those in its catalog.
+        if let Some(former) =
+            former.secrets.as_ref().filter(|former| secrets.primary_number == Some(wan_number(former)))
+        {
+            secrets.wan_keys.clone_from(&former.wan_keys);
+        } else {
+            self.search.fetched = None;
+        }
         secrets.is_ephemeral = secrets.is_ephemeral.or(keeper.is_ephemeral());
         self.has_credential = keeper.is_credential_current(&secrets);
         for pool in &mut self.pools {
@@ -454,19 +482,29 @@ impl Follower {
         })
         .await;
         self.apply().await;
-        let shared = from.and_then(|(_, kind)| self.pools.iter().find(|pool| pool.kind == kind));
-        if let Some((pool, member)) =
-            shared.zip(response.member).filter(|_| is_lost && keeper.may_join.is_cancelled())
-        {
-            let is_alive =
-                pool.servers.get().values().any(|it| it.address == member && it.status == Status::Alive);
-            if !is_alive {
-                let _is_repeated_later = timeout(GOSSIP_WAIT, pool.pool.join(vec![member])).await;
-            }
+        if let Some((_, kind)) = from.filter(|_| is_lost) {
+            self.join(kind, response.member).await;
         }
         if is_new && former.secrets.is_none() {
             // The request for a certificate may have been refused, because the servers had another key.
             context.cluster.servers_changed();
+        }
+    }
+
+    /// Joins a server that has sent secrets, unless it is alive in the pool.
+    async fn join(&mut self, kind: Kind, member: Option<SocketAddr>) {
+        let pool = self.pools.iter().find(|pool| pool.kind == kind);
+        let Some((pool, member)) = pool.zip(member).filter(|_| self.fetcher.keeper.may_join.is_cancelled())
+        else {
+            return;
+        };
+        if !pool
+            .servers
+            .get()
+            .values()
+            .any(|server| server.address == member && server.status == Status::Alive)
+        {
+            let _is_repeated_later = timeout(GOSSIP_WAIT, pool.pool.join(vec![member])).await;
         }
     }
 }
@@ -482,4 +520,9 @@ impl FollowedPool {
 
 fn keys_of(secrets: &HostSecrets, kind: Kind) -> &[Secret] {
     if kind == Kind::Lan { &secrets.lan_keys } else { &secrets.wan_keys }
+}
+
+/// Returns the version of the secrets that other datacenters know.
+fn wan_number(secrets: &HostSecrets) -> u64 {
+    secrets.primary_number.unwrap_or(secrets.number)
 }

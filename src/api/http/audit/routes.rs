@@ -121,6 +121,8 @@ const RULES: &[(&str, Recorded, &[Field])] = &[
     ("/v1/operator/confirm-failed/", Writes, &[Path("node")]),
     ("/v1/operator/external-checks", Writes, &[]),
     ("/v1/operator/keyring", Writes, &[]),
+    ("/v1/operator/primary/confirm", Writes, &[]),
+    ("/v1/operator/primary/move", Writes, &[Response("from", "From"), Response("to", "To"), Switch("force"), Switch("dry-run")]),
     ("/v1/operator/raft/peer", Writes, &[Parameter("id"), Parameter("address")]),
     ("/v1/operator/raft/transfer-leader", Writes, &[Parameter("id")]),
     ("/v1/peering/", Writes, &[Path("peering")]),

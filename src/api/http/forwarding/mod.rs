@@ -3,6 +3,7 @@
 pub(crate) mod datacenter;
 pub(crate) mod forward;
 pub(crate) mod forward_handler;
+pub(crate) mod hosts;
 pub(crate) mod own_route;
 pub(crate) mod own_routes;
 pub(crate) mod plan;

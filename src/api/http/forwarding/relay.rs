@@ -221,7 +221,16 @@ impl Relay {
         let cluster = self.api.cluster.clone();
         let datacenters = cluster.datacenters().ok_or(DatacenterError::Unknown);
         let datacenter = datacenters.and_then(|datacenters| datacenters.get(&name));
-        let datacenter = datacenter.map_err(|error| HttpError::failed(error.to_string()))?;
+        let is_primary = name == cluster.token_resolver().primary_datacenter();
+        let with_name = |mut error: HttpError| {
+            error.text += &format!(" ({}datacenter {name})", if is_primary { "primary " } else { "" });
+            error
+        };
+        let datacenter = datacenter.map_err(|error| match error {
+            // The client has chosen this name, and may compare the whole text with Consul's.
+            DatacenterError::Unknown if !is_primary => HttpError::failed(error.to_string()),
+            _ => with_name(HttpError::failed(error.to_string())),
+        })?;
         Arc::make_mut(&mut self.request).datacenter = datacenter.name().clone();
         // A token that this server does not know may be a new local token.
         let is_local = match call.has_unknown_token() {
@@ -245,7 +254,10 @@ impl Relay {
             }
             (false, _) => datacenter.write(self.send(rpc, self.wait, stream)).await,
         };
-        result.unwrap_or_else(|error| Err(error.into()))
+        result.unwrap_or_else(|error| {
+            let is_rejection = error.is_refusal() || error.kind().is_forbidden();
+            Err(if is_rejection { error.into() } else { with_name(error.into()) })
+        })
     }
 
     /// Whether this is a read that the replica on this client agent may answer if no server responds.

@@ -11,9 +11,11 @@ export function Invitations() {
   const { datacenter } = usePlace();
   /** @type {Loaded<{ SourceDatacenter: string }>} */
   const replication = useData(pathOf("/v1/acl/replication"));
-  // Only the primary datacenter has invitations.
   const dc = replication.data?.SourceDatacenter || datacenter;
-  const loaded = useData(replication.data || replication.error ? pathOf("/v1/acl/invitations", { dc }) : undefined);
+  const original = useData(replication.data || replication.error ? pathOf("/v1/acl/invitations", { dc }) : undefined);
+  // While the primary datacenter is unreachable, a linked one lists its own copies.
+  const copies = useData(original.error && dc !== datacenter ? pathOf("/v1/acl/invitations", { dc: datacenter }) : undefined);
+  const loaded = original.error && copies.data ? copies : original;
   const secret = useSecret();
   const create = async (/** @type {Record<string, string>} */ { Role, Datacenter, uses, TTL, services }) => {
     const body = { Role, Datacenter: Datacenter.trim(), Uses: Number(uses), TTL: TTL.trim(), Services: wordsOf(services) };

@@ -12,6 +12,7 @@ use hyper::{
 use super::{Requirement, Route};
 use crate::http::{
     agent::Pending,
+    forwarding::datacenter::waiting_warning,
     request::{Api, Call, Query, header::header_text},
     response::{HttpError, Outcome},
 };
@@ -120,9 +121,13 @@ fn answer_with(
     if let Err(error) = call.meet(requirement) {
         return Box::pin(ready(Err(error)));
     }
+    let warning = waiting_warning(route, &call);
     let outcome = route.call_handler(call);
     Box::pin(async move {
-        let reply = outcome.await?;
+        let mut reply = outcome.await?;
+        if let Some(warning) = warning {
+            reply = reply.with_warning(&warning);
+        }
         if authorization.is_filtered() {
             let accessor = authorization.token().accessor;
             tracing::debug!(path = route.path, %accessor, "the response lacks objects that the token may not read");

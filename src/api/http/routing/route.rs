@@ -106,6 +106,8 @@ pub enum DatacenterIn {
     Tokens,
     /// In a parameter. Without it, the request is for the datacenter that owns the token of the request.
     ParameterOrToken,
+    /// In the host or invitation that it writes. `forwarding::hosts` chooses between that datacenter and the primary one.
+    Host,
 }
 
 /// The parameters of Consul Enterprise that a route rejects. It ignores the others.

@@ -164,7 +164,7 @@ mod tests {
                     panic!("no route has the path {path}");
                 };
                 let expected = match route.datacenter_in {
-                    DatacenterIn::Nothing => "nowhere",
+                    DatacenterIn::Nothing | DatacenterIn::Host => "nowhere",
                     DatacenterIn::Parameter | DatacenterIn::ParameterAtServer => "parameter",
                     DatacenterIn::Body => "body",
                     DatacenterIn::ParameterOrBody => "either",

@@ -4,6 +4,7 @@
 //! `lictor status` can run both itself for an agent that lacks the route.
 
 mod gather;
+pub(crate) mod lost_primary;
 mod member;
 mod overload;
 mod overview;

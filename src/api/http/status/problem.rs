@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use lictor_cluster::problems::OTHER_REPLICA_PREFIX;
 use lictor_io::problems::{Code, Kind, Severity};
 
 /// A fault that no health check shows, or a note.
@@ -65,6 +66,13 @@ impl Problem {
         let names_other = !self.node.is_empty() && self.node != node;
         let may_be_number = self.code == Code::OnlyTwoVoters.row().name || self.code == self.kind;
         self.is(Kind::ServerUnhealthy) && (names_other || may_be_number)
+    }
+
+    /// Returns whether this says that another datacenter cannot be reached.
+    pub fn concerns_other_datacenter(&self) -> bool {
+        self.is(Kind::DatacenterUnreachable)
+            || self.code == Code::WanNotJoined.row().name
+            || self.text.starts_with(OTHER_REPLICA_PREFIX)
     }
 
     /// Returns whether both are the same problem, even if an older server has dropped the code of one.

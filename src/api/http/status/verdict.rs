@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     gather::Facts,
+    lost_primary,
     member::Member,
     overload,
     overview::{FailingCheck, List, NodeSummary, ServiceSummary},
@@ -79,6 +80,7 @@ impl Status {
         let mut further = facts.server_problems;
         further.retain(|problem| !facts.agent_problems.iter().any(|own| own.is_same(problem)));
         let mut problems = [facts.agent_problems, further, versions.notes()].concat();
+        lost_primary::remove_consequences(&mut problems);
         overload::name_cause(&mut problems);
         let sees_no_node = overview.nodes.total == 0 && pool.members.is_empty();
         if sees_no_node && !problems.iter().any(|problem| problem.is(Kind::Unknown)) {

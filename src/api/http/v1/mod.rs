@@ -66,6 +66,7 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     store::kv::ROUTES,
     operator::ROUTES,
     overview::ROUTES,
+    operator::primary::ROUTES,
     operator::problems::ROUTES,
     discovery::query::ROUTES,
     store::session::ROUTES,

@@ -27,8 +27,7 @@ pub async fn recover_entry(
     let wanted: Value = serde_json::from_str(&saved).context(&context)?;
 
     // The primary datacenter executes the write, so check-and-set needs the index that the entry has there.
-    let agent = client.agent_info().await.unwrap_or_default();
-    let primary = agent["Config"]["PrimaryDatacenter"].as_str();
+    let primary = primary_datacenter(client).await;
     let read = Request::get(format!("/v1/config/{kind}/{name}")).with_any("datacenter", primary);
     let current: Option<Value> = if_found(client.read(read).await).context(&context)?;
     let index = current.as_ref().and_then(|entry| entry["ModifyIndex"].as_u64()).unwrap_or(0);
@@ -41,6 +40,16 @@ pub async fn recover_entry(
         }
     }
     print_line(format_args!("{}: {what}", mode.title(decision)))
+}
+
+/// Returns the name of the primary datacenter. `None` if the requests go there anyway, or if it is unknown.
+async fn primary_datacenter(client: &Client) -> Option<String> {
+    let name = match client.read::<Value>(Request::get("/v1/acl/replication")).await {
+        Ok(replication) => replication["SourceDatacenter"].clone(),
+        // Without access control, the role cannot move, so the setting of the agent is current.
+        Err(_) => client.agent_info().await.ok()?["Config"]["PrimaryDatacenter"].clone(),
+    };
+    name.as_str().filter(|name| !name.is_empty()).map(String::from)
 }
 
 pub async fn recover_query(client: &Client, source: &Source, name: &str, mode: Mode) -> Outcome {

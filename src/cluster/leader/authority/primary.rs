@@ -71,7 +71,7 @@ impl Primary {
         request: OwnRequest,
         limit: Duration,
     ) -> Result<(T, u64), String> {
-        let datacenter = self.datacenters.get(&self.name).map_err(|error| error.to_string())?;
+        let datacenter = self.datacenters.get(&self.name).map_err(|error| error.naming(&self.name))?;
         let response = timeout(limit, request.send_to_datacenter(&datacenter)).await;
         let response = response.map_err(|_| "the response takes too long")?.map_err(|error| {
             match error.status.as_u16() {

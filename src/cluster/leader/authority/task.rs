@@ -18,7 +18,7 @@ use crate::{
     datacenters::known::Datacenters,
     leader::{from_primary::CopyState, term::Term},
     pki::{IntermediateRequest, create_key},
-    tokens::agent::AgentTokens,
+    tokens::resolver::TokenResolver,
 };
 use lictor_catalog::{
     Answer, CaRoots, CaSettings, KeyKind, Secret, Subscribe, Table, Text, Topic, Watcher, changes_of,
@@ -37,8 +37,8 @@ use lictor_raft::Raft;
 #[derive(Clone)]
 pub(crate) struct AuthorityTask {
     datacenter: Text,
-    /// `None` in the primary datacenter.
-    primary: Option<Primary>,
+    datacenters: Arc<Datacenters>,
+    tokens: Arc<TokenResolver>,
     /// The settings with which a new authority starts.
     first_settings: CaSettings,
     error: Arc<Mutex<Option<AuthorityError>>>,
@@ -67,18 +67,16 @@ pub(crate) fn unix_secs() -> i64 {
 impl AuthorityTask {
     pub fn new(
         datacenter: Text,
-        primary: Text,
         first_settings: CaSettings,
         datacenters: Arc<Datacenters>,
-        tokens: AgentTokens,
+        tokens: Arc<TokenResolver>,
     ) -> AuthorityTask {
-        let primary = (primary != datacenter).then_some(Primary { name: primary, datacenters, tokens });
-        AuthorityTask { datacenter, primary, first_settings, error: Arc::default() }
+        AuthorityTask { datacenter, datacenters, tokens, first_settings, error: Arc::default() }
     }
 
     /// Returns the name of the primary datacenter, unless this is the primary one.
-    pub fn primary(&self) -> Option<&Text> {
-        self.primary.as_ref().map(|primary| &primary.name)
+    pub fn primary(&self) -> Option<Text> {
+        Some(self.tokens.primary_datacenter()).filter(|name| *name != self.datacenter)
     }
 
     /// Returns why the authority could not be created or renewed at the last attempt of this server.
@@ -95,14 +93,19 @@ impl AuthorityTask {
         started: oneshot::Sender<()>,
         copy: Option<watch::Receiver<CopyState>>,
     ) {
-        let mut started = self.primary.is_none().then_some(started);
+        let mut started = copy.is_none().then_some(started);
         *lock(&self.error) = None;
         if raft.command_version() < VERSION {
             drop(started.take());
             poll(QUICK, || raft.command_version() >= VERSION).await;
         }
-        if let Some((primary, copy)) = self.primary.as_ref().zip(copy) {
-            return self.follow(&term, primary, copy).await;
+        if let Some(copy) = copy {
+            let primary = Primary {
+                name: self.tokens.primary_datacenter(),
+                datacenters: self.datacenters.clone(),
+                tokens: self.tokens.agent_tokens().clone(),
+            };
+            return self.follow(&term, &primary, copy).await;
         }
         let mut failures = 0;
         let create = term.job(Code::MeshCaNotCreated);
@@ -248,7 +251,7 @@ impl AuthorityTask {
             return None;
         };
         // The first join of another datacenter reports its own failures.
-        let is_joining = self.primary.as_ref().is_some_and(|primary| primary.datacenters.is_joining());
+        let is_joining = self.primary().is_some() && self.datacenters.is_joining();
         if last.as_ref().is_none_or(|last| last.text != error) && !is_joining {
             tracing::warn!(
                 error,

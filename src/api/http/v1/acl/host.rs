@@ -5,10 +5,11 @@ use hyper::Method;
 
 use super::{
     encode,
-    invitation::{primary_catalog, write},
+    invitation::{catalog_for_hosts, primary_catalog, settle, write},
     shared::authorization,
 };
 use crate::http::{
+    forwarding::datacenter::not_copied,
     request::Call,
     response::{HttpError, Json, Outcome, Reply},
 };
@@ -54,7 +55,7 @@ pub async fn list(call: Call) -> Outcome {
 }
 
 pub async fn handle(call: Call) -> Outcome {
-    let catalog = primary_catalog(&call)?;
+    let catalog = catalog_for_hosts(&call)?;
     let (datacenter, node) =
         call.rest.split_once('/').ok_or_else(|| HttpError::bad("expected DATACENTER/NODE"))?;
     if call.method == Method::DELETE {
@@ -68,18 +69,24 @@ pub async fn handle(call: Call) -> Outcome {
         .optional_body()
         .and_then(|body| body.decode())
         .map_err(|error| HttpError::bad(error.to_string()))?;
-    let change =
-        body.write(&catalog, authorization(&call)?.token(), call.api.datacenter(), (datacenter, node))?;
+    let primary = call.api.cluster.token_resolver().primary_datacenter();
+    let change = body.write(&catalog, authorization(&call)?.token(), &primary, (datacenter, node))?;
     write(&call, change).await?;
-    Ok(Reply::flag(true))
+    settle(&call, datacenter).await;
+    // A waiting datacenter copies new and removed hosts, but no changed ones.
+    let waits = primary == *call.api.datacenter()
+        && catalog.waiting_datacenters().iter().any(|name| name.eq_ignore_ascii_case(datacenter));
+    let warning = if waits { not_copied(datacenter, &primary) } else { String::new() };
+    Ok(Reply::flag(true).with_warning(&warning))
 }
 
 /// Ends the tokens and the certificate of a host. The response says whether it has joined with an invitation. With the
 /// parameter `role`, the response for such a host is its role.
 async fn remove(call: &Call, datacenter: &str, node: &str) -> Outcome {
-    let catalog = primary_catalog(call)?;
+    let catalog = catalog_for_hosts(call)?;
     if let Some(removal) = end_host(&catalog, authorization(call)?.token(), datacenter, node)? {
         end(call, removal, false).await?;
+        settle(call, datacenter).await;
     }
     // An earlier request whose response was lost may have removed the host.
     let current = catalog.host_tokens(datacenter, node).find_map(|token| token.host.as_deref());
@@ -105,7 +112,7 @@ async fn remove_datacenter(call: &Call, datacenter: &str) -> Outcome {
     const WRITES_MAX: usize = 64;
     if datacenter.eq_ignore_ascii_case(call.api.datacenter()) {
         return Err(HttpError::bad(format!(
-            "{datacenter} is the primary datacenter, so it cannot be removed"
+            "{datacenter} is the primary datacenter, so it cannot be removed; first run `lictor operator primary move NAME`"
         )));
     }
     // This is meant to end the quorum of that datacenter.

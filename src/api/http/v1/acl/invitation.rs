@@ -10,6 +10,7 @@ use super::{
 };
 use crate::http::{
     agent::MemberStatus,
+    forwarding::hosts::{is_primary_unreachable, owner},
     request::Call,
     response::{HttpError, Json, Outcome, Reply},
 };
@@ -21,13 +22,17 @@ use lictor_admission::{
         rights::NeedsManagement,
     },
 };
-use lictor_catalog::{Catalog, Command, HostRole, HostWrite, Invitation, Secret};
+use lictor_catalog::{
+    Catalog, Command, HostRole, HostWrite, Invitation, Secret,
+    acl::{Operation, Resource},
+};
 use lictor_cluster::own_request::OwnRequest;
 use lictor_io::{random, task::spawn_blocking};
 use lictor_rpc::AgentTls;
 
 pub async fn create(call: Call) -> Outcome {
-    let catalog = primary_catalog(&call)?;
+    let catalog = catalog_for_hosts(&call)?;
+    let primary = call.api.cluster.token_resolver().primary_datacenter();
     let body: InvitationBody = call
         .optional_body()
         .and_then(|body| body.decode())
@@ -39,10 +44,10 @@ pub async fn create(call: Call) -> Outcome {
     }
     let secret = random::id();
     let now = now();
-    let invitation = body.invitation(secret, call.api.datacenter(), now)?;
+    let invitation = body.invitation(secret, &primary, now)?;
     let tls = call.api.cluster.rpc().connector().tls.clone();
     let contacts = Inviter {
-        datacenter: call.api.datacenter(),
+        datacenter: &primary,
         catalog: &catalog,
         token: authorization(&call)?.token(),
         certificate: server_certificate(tls.as_ref()),
@@ -56,6 +61,9 @@ pub async fn create(call: Call) -> Outcome {
     let (servers, server_name) = match contacts {
         Contacts::Primary => (own_servers(&call)?, tls.server_name()),
         Contacts::PrimaryByWan => (wan_addresses(&call), tls.server_name()),
+        Contacts::Secondary if datacenter == call.api.datacenter() => {
+            (own_servers(&call)?, tls.server_name())
+        }
         Contacts::Secondary => {
             (servers_of(&call, datacenter).await?, tls.of_datacenter(datacenter).server_name())
         }
@@ -78,6 +86,7 @@ pub async fn create(call: Call) -> Outcome {
         HostWrite::Invite { invitation: invitation.clone(), now: if is_confirmed { now } else { 0 } },
     )
     .await?;
+    settle(&call, datacenter).await;
     let line = InvitationLine { secret, digest, server_name, servers, dns_name };
     Ok(Reply::json(|json| {
         json.object(|json| {
@@ -88,11 +97,12 @@ pub async fn create(call: Call) -> Outcome {
 }
 
 pub async fn list(call: Call) -> Outcome {
-    let catalog = primary_catalog(&call)?;
+    let catalog = catalog_for_hosts(&call)?;
+    let primary = call.api.cluster.token_resolver().primary_datacenter();
     let open = invite::open_invitations(&catalog, now());
     let listed = |json: &mut Json, invitation: &Invitation| {
         fields(json, invitation);
-        if invite::has_lost_servers(&catalog, invitation, call.api.datacenter()) {
+        if invite::has_lost_servers(&catalog, invitation, &primary) {
             json.key("ServersRemoved").flag(true);
         }
     };
@@ -100,10 +110,13 @@ pub async fn list(call: Call) -> Outcome {
 }
 
 pub async fn revoke(call: Call) -> Outcome {
-    primary_catalog(&call)?;
+    let catalog = catalog_for_hosts(&call)?;
     let id =
         call.rest.parse().map_err(|_| HttpError::bad("expected the ID of an invitation, which is a UUID"))?;
     write(&call, HostWrite::Revoke(id)).await?;
+    if let Some(invitation) = catalog.invitation(id) {
+        settle(&call, &invitation.datacenter).await;
+    }
     Ok(Reply::flag(true))
 }
 
@@ -155,6 +168,36 @@ fn fields(json: &mut Json, invitation: &Invitation) {
     json.key("Uses").number(u64::from(invitation.uses_left));
     json.key("ExpirationTime").text(&encode::time(invitation.expires_at / 1_000_000_000 * 1_000_000_000));
     json.key("Services").list(|json| invitation.services.iter().for_each(|name| json.text(name)));
+}
+
+/// Returns the catalog if this datacenter may execute a request about hosts or invitations.
+pub(super) fn catalog_for_hosts(call: &Call) -> Result<Arc<Catalog>, HttpError> {
+    let catalog = call.api.cluster.read_source().catalog();
+    let Some(primary) = other_primary(call).filter(|_| catalog.manages_own_hosts()) else {
+        return primary_catalog(call);
+    };
+    if !call.is_get() && owner(call, &catalog).as_ref() != Some(call.api.datacenter()) {
+        // The role or the leadership has moved since the request was routed.
+        return Err(HttpError::failed(format!("this needs the primary datacenter {primary}; try again")));
+    }
+    // The web page has a local token during an outage. With `acl:write`, that can read the global tokens anyway.
+    if authorization(call)?.token().is_local {
+        call.check(Resource::Acl, Operation::Write, "")?;
+        if !is_primary_unreachable(call) {
+            let text = format!(
+                "Permission denied: hosts and invitations need a global token while the primary datacenter {primary} is reachable"
+            );
+            return Err(HttpError::new(StatusCode::FORBIDDEN, text));
+        }
+    }
+    Ok(catalog)
+}
+
+/// Waits briefly until both the primary datacenter and that of the host have a write.
+pub(super) async fn settle(call: &Call, datacenter: &str) {
+    if let Some(server) = call.api.cluster.server() {
+        server.link().settle(&datacenter.to_lowercase()).await;
+    }
 }
 
 pub(super) fn primary_catalog(call: &Call) -> Result<Arc<Catalog>, HttpError> {

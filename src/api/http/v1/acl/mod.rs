@@ -72,12 +72,12 @@ pub const ROUTES: &[Route] = &of_acls([
         |call| Box::pin(binding_rule::handle(call))),
     Route::get("/v1/acl/invitations", Read(Resource::Acl), |call| Box::pin(invitation::list(call))),
     Route::put("/v1/acl/invitation", Write(Resource::Acl), Repeat::IfNotExecuted,
-        |call| Box::pin(invitation::create(call))).datacenter_in(DatacenterIn::Primary),
+        |call| Box::pin(invitation::create(call))).datacenter_in(DatacenterIn::Host),
     Route::write("/v1/acl/invitation/", &["DELETE"], Write(Resource::Acl), Repeat::IfNotExecuted,
-        |call| Box::pin(invitation::revoke(call))).datacenter_in(DatacenterIn::Primary),
+        |call| Box::pin(invitation::revoke(call))).datacenter_in(DatacenterIn::Host),
     Route::get("/v1/acl/hosts", ReadOrServer(Resource::Acl), |call| Box::pin(host::list(call))),
     Route::write("/v1/acl/host/", &["PUT", "DELETE"], Write(Resource::Acl), Repeat::IfNotExecuted,
-        |call| Box::pin(host::handle(call))).datacenter_in(DatacenterIn::Primary),
+        |call| Box::pin(host::handle(call))).datacenter_in(DatacenterIn::Host),
     Route::get("/v1/acl/secrets", Read(Resource::Acl), |call| Box::pin(rotation::show(call))),
     Route::put("/v1/acl/rotation", Write(Resource::Acl), Repeat::IfNotExecuted,
         |call| Box::pin(rotation::start(call))).datacenter_in(DatacenterIn::Primary),
@@ -159,9 +159,15 @@ async fn handle(call: Call, target: Target) -> Outcome {
     let chosen = Chosen { id: random::id(), secret: random::id(), now: now() };
     let change = request(authorization(&call)?).change(call.catalog().unfiltered(), &chosen)?;
     // Writes of policies and roles are forwarded to the primary datacenter before this function is called. One arrives
-    // here only if its sender has marked it as already forwarded.
+    // here only if its sender has marked it as already forwarded, or if the role is moving.
     if let Some(primary) = other_primary(&call).filter(|_| target.kind() != Kind::Token) {
-        let text = format!("policies and roles can be written only in the primary datacenter {primary}");
+        let advice = if call.catalog().unfiltered().manages_own_hosts() {
+            "; the role is moving, try again"
+        } else {
+            ""
+        };
+        let text =
+            format!("policies and roles can be written only in the primary datacenter {primary}{advice}");
         return Err(HttpError::failed(text));
     }
     if target.kind() == Kind::Token && !has_tokens(&call) {

@@ -53,7 +53,7 @@ pub fn check_logins(call: &Call) -> Result<(), HttpError> {
 }
 
 /// Returns the name of the primary datacenter, if it is another one.
-pub fn other_primary(call: &Call) -> Option<&Text> {
+pub fn other_primary(call: &Call) -> Option<Text> {
     Some(call.api.cluster.token_resolver().primary_datacenter())
-        .filter(|primary| *primary != call.api.datacenter())
+        .filter(|primary| primary != call.api.datacenter())
 }

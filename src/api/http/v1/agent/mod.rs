@@ -260,7 +260,7 @@ async fn describe(call: Call) -> Outcome {
     Ok(Reply::json(|json| {
         json.object(|json| {
             json.key("Config").object(|json| {
-                config(json, cluster.identity(), cluster.token_resolver().primary_datacenter())
+                config(json, cluster.identity(), &cluster.token_resolver().primary_datacenter())
             });
             json.key("DebugConfig").raw(&about.debug_config.to_string());
             encode::coordinate(json.key("Coord"), &about.coordinate);

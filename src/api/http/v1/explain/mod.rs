@@ -421,7 +421,7 @@ async fn request_explanation(
         let body = || rpc::Body::Whole(Bytes::new());
         let response = match cluster.datacenters() {
             Some(datacenters) => {
-                let other = datacenters.get(&datacenter).map_err(|error| error.to_string())?;
+                let other = datacenters.get(&datacenter).map_err(|error| error.naming(&datacenter))?;
                 let request = HttpRequest { datacenter, ..request };
                 let attempt = |rpc: rpc::Client| -> rpc::Pending<_> {
                     let request = request.clone();

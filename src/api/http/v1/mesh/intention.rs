@@ -196,7 +196,7 @@ async fn matching(call: Call) -> Outcome {
 
 /// Fails in a secondary datacenter that has not joined the mesh, because it may lack intentions that deny.
 pub(super) fn require_copy(call: &Call) -> Result<(), HttpError> {
-    let is_secondary = call.api.datacenter() != call.api.cluster.token_resolver().primary_datacenter();
+    let is_secondary = *call.api.datacenter() != call.api.cluster.token_resolver().primary_datacenter();
     match is_secondary && call.catalog().unfiltered().ca_roots().is_none() {
         true => Err(call.api.cluster.require_server()?.missing_authority().into()),
         false => Ok(()),

@@ -6,6 +6,7 @@ pub(super) mod events;
 pub(super) mod export;
 mod external_checks;
 pub(super) mod keyring;
+pub(super) mod primary;
 pub(super) mod problems;
 pub(super) mod snapshot;
 pub(super) mod status;

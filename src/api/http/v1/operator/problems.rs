@@ -106,5 +106,7 @@ fn list(call: &Call, mut problems: Vec<Problem>) -> Outcome {
         let service = names_service.then(|| problem.service.to_string());
         status::Problem { service, ..status::Problem::reported(&problem.kind, &problem.code, node, text) }
     };
-    Reply::serialized(&Vec::from_iter(problems.iter().map(listed)))
+    let mut rows = Vec::from_iter(problems.iter().map(listed));
+    status::lost_primary::remove_consequences(&mut rows);
+    Reply::serialized(&rows)
 }

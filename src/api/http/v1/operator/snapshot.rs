@@ -68,7 +68,7 @@ async fn restore(mut call: Call, is_dry_run: bool) -> Outcome {
         is_forced: call.flag("force")?,
         is_dry_run,
         datacenter: call.api.datacenter().clone(),
-        is_secondary: call.api.cluster.token_resolver().primary_datacenter() != call.api.datacenter(),
+        is_secondary: call.api.cluster.token_resolver().primary_datacenter() != *call.api.datacenter(),
         caller: call.authorization.as_ref().map(|authorization| authorization.token().clone()),
     };
     let (pieces, received) = mpsc::channel(PIECES_MAX);

@@ -1,0 +1,113 @@
+//! Tests on each server whether other datacenters respond. It probes the primary datacenter, and those that gossip
+//! considers failed. Gossip can be wrong, because it also spreads the reports of servers that have no route there.
+
+use std::{fs, path::PathBuf, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    known::{Datacenter, Datacenters},
+    outages::{Outages, ProbeError, Starts},
+};
+use crate::{own_request::OwnRequest, state::Cluster};
+use lictor_catalog::{Secret, Text};
+use lictor_io::{atomic_file, clock, mutex::lock, pace::STEADY, problems::Code, task::spawn_blocking};
+use lictor_rpc::ErrorKind;
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// Time limit for a probe. It is long enough to try a second server.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The file in the data directory that has the start of each outage.
+const OUTAGES_FILE: &str = "datacenters/outages.json";
+
+/// Probes other datacenters, and saves their outages. Never returns on a server.
+pub async fn probe_datacenters(cluster: Arc<Cluster>) {
+    let Some(datacenters) = cluster.datacenters() else { return };
+    let saves = cluster.supervisor.job(Code::DatacenterNamesNotSaved);
+    let path = cluster.data_dir.as_ref().map(|folder| folder.join(OUTAGES_FILE));
+    let mut saved = load(path.clone()).await.unwrap_or_default();
+    *lock(&datacenters.outages) = Outages::restore(&saved, Instant::now());
+    let mut changes = datacenters.changes();
+    loop {
+        changes.mark_unchanged();
+        let next_round = sleep(PROBE_INTERVAL);
+        let rest = sleep(STEADY);
+
+        // In a setup by hand, gossip may have forgotten the primary datacenter.
+        let primary = cluster.resolver.primary_datacenter();
+        let mut names = datacenters.names_by_distance();
+        if primary != cluster.identity.datacenter && !names.contains(&primary) {
+            names.push(primary.clone());
+        }
+        lock(&datacenters.outages).retain(&names);
+        join_all(names.iter().map(|name| update_contact(datacenters, name, *name == primary))).await;
+
+        let starts = lock(&datacenters.outages).starts(Instant::now());
+        let result = if starts == saved { Ok(()) } else { save(path.clone(), &starts).await };
+        saves.report(&result);
+        if result.is_ok() {
+            saved = starts;
+        }
+
+        rest.await;
+        tokio::select! {
+            // `datacenters` owns the sender, so this cannot fail.
+            _ = changes.changed() => {}
+            () = next_round, if !names.is_empty() || result.is_err() => {}
+        }
+    }
+}
+
+impl Datacenter {
+    /// Returns whether one of its servers responds and knows a leader.
+    #[doc(hidden)]
+    pub async fn has_leader(&self) -> bool {
+        probe(self).await.is_ok()
+    }
+}
+
+/// Probes a datacenter if that is necessary, and records the result.
+async fn update_contact(datacenters: &Datacenters, name: &Text, is_primary: bool) {
+    let mut result = Err(ProbeError::NoServers);
+    if let Ok(datacenter) = datacenters.find(name) {
+        result = if datacenter.is_alive() && !is_primary { Ok(()) } else { probe(&datacenter).await };
+        let responds = matches!(result, Ok(()) | Err(ProbeError::NoLeader));
+        datacenters.set_responding(&datacenter, responds);
+        if responds && !is_primary {
+            result = Ok(());
+        }
+    }
+    lock(&datacenters.outages).record(name, result, Instant::now(), clock::utc());
+}
+
+/// Asks a server for its leader. Servers of all versions answer that without a token.
+async fn probe(datacenter: &Datacenter) -> Result<(), ProbeError> {
+    let server = datacenter.rpc().next_server().ok_or(ProbeError::NoServers)?;
+    let request = OwnRequest::new("/v1/status/leader".into(), &Secret::default());
+    let error = match timeout(PROBE_TIMEOUT, request.send_uncounted(datacenter)).await {
+        Ok(Ok(response)) if response.body.trim_ascii() == b"\"\"" => ProbeError::NoLeader,
+        Ok(Err(error)) if error.kind == ErrorKind::NoLeader => ProbeError::NoLeader,
+        Ok(Ok(_)) => return Ok(()),
+        Ok(Err(error)) if error.is_response => return Ok(()),
+        _ if !datacenter.is_alive() => ProbeError::Failed,
+        Ok(Err(error)) => ProbeError::NoResponse(error.text),
+        Err(_) => ProbeError::NoResponse(format!("{server} does not respond")),
+    };
+    // The next probe goes to another server, because only this one may be cut off.
+    datacenter.rpc().server_failed(server);
+    Err(error)
+}
+
+/// Returns `None` if the file is missing or malformed. Outages then begin with the start of the agent.
+async fn load(path: Option<PathBuf>) -> Option<Starts> {
+    let path = path?;
+    let text = spawn_blocking(move || fs::read(path)).await.ok()?.ok()?;
+    serde_json::from_slice(&text).ok()
+}
+
+async fn save(path: Option<PathBuf>, starts: &Starts) -> Result<(), String> {
+    let Some(path) = path else { return Ok(()) };
+    let text = serde_json::to_vec(starts).map_err(|error| error.to_string())?;
+    spawn_blocking(move || atomic_file::write(&path, &text)).await.map_err(|error| error.to_string())?
+}

@@ -1,0 +1,181 @@
+//! Sends the outbox of a secondary datacenter to the primary one, and stores the copies in the responses.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    link::{Link, LinkError, now},
+    messages::{Action, COPY_TIMEOUT, Follow, Outcome, Response},
+};
+use lictor_catalog::{
+    Subscribe, Table, Topic, Watcher,
+    federation::{CopyStep, DataVersion, FederationWrite, GlobalData, PrimaryRole},
+    msgpack, wait_until,
+};
+use lictor_io::{
+    backoff::Backoff,
+    mutex::lock,
+    pace::{MODERATE, QUICK, SLOW},
+    problems::Code,
+};
+
+/// Average time between two requests while data changes.
+const INTERVAL: Duration = MODERATE;
+/// Number of requests that may follow each other at once.
+const BURST: u32 = 10;
+const RETRIES: Backoff = Backoff::doubling(QUICK, SLOW);
+/// Number of failed attempts that are normal during a move or an election, and are not logged.
+const QUIET_FAILURES: u32 = 3;
+/// Size in bytes at which a command with a part of a copy is complete.
+const COMMAND_BYTES: usize = 256 << 10;
+
+impl Link {
+    /// Follows the holder of this role. Never returns.
+    pub(super) async fn follow(&self, role: &PrimaryRole) {
+        let job = self.supervisor.job(Code::AclsNotCopied);
+        let mut restores = Watcher::new(&self.raft, vec![Topic::Everything]);
+        let mut known = None;
+        let mut failures = 0;
+        let mut next = Instant::now();
+        lock(&self.progress).status.is_running = true;
+        loop {
+            sleep(next.saturating_duration_since(Instant::now()).saturating_sub(INTERVAL * BURST)).await;
+            next = next.max(Instant::now()) + INTERVAL;
+            let result = tokio::select! {
+                result = self.exchange(role, known.take()) => result,
+                _ = restores.changed() => continue,
+            };
+            match result {
+                Ok(version) => {
+                    known = version;
+                    if lock(&self.progress).error.is_none() {
+                        failures = 0;
+                        job.succeeded();
+                    }
+                }
+                Err(error) => {
+                    // Until the first copy, the primary datacenter may have an older version, and `FromPrimary` reports faults.
+                    if self.raft.catalog().manages_own_hosts() || role.epoch > 0 {
+                        job.failed(&error);
+                        self.record_failure(&error, failures == QUIET_FAILURES);
+                    }
+                    let _pause_is_over =
+                        timeout(RETRIES.pause(failures), self.clients.changed(&role.name)).await;
+                    failures = failures.saturating_add(1);
+                }
+            }
+        }
+    }
+
+    /// Sends one request, and stores its result. `known` and the result are the last version that has arrived.
+    async fn exchange(
+        &self,
+        role: &PrimaryRole,
+        known: Option<DataVersion>,
+    ) -> Result<Option<DataVersion>, LinkError> {
+        let follow = self.next_request(known);
+        let rows = follow.changes.rows.clone();
+        let needed = follow.needed;
+        if follow.seen.is_some() && (known.is_none() || !rows.is_empty()) {
+            lock(&self.progress).asked_at.get_or_insert_with(Instant::now);
+        }
+        let new_changes = wait_until(&self.raft, vec![Table::Outbox.topic()], |catalog| {
+            catalog.outbox().get_min().map(drop)
+        });
+        let confirmation = wait_until(&self.raft, vec![Table::Federation.topic()], |catalog| {
+            (catalog.federation()?.needed != needed).then_some(())
+        });
+        let Response { greeting, outcome } = tokio::select! {
+            response = self.send(&role.name, Action::Follow(follow.into()), COPY_TIMEOUT) => response?,
+            () = new_changes, if rows.is_empty() => return Ok(known),
+            () = confirmation => return Ok(None),
+            () = self.clients.changed(&role.name) => return Ok(None),
+        };
+        lock(&self.progress).asked_at = None;
+
+        match outcome {
+            Outcome::NeedsAllHosts { version, key_changed_at } => {
+                self.write(FederationWrite::Resend { version, key_changed_at }).await.map(|()| None)
+            }
+            Outcome::Merged { version, has_needed, data } => {
+                if !rows.is_empty() {
+                    self.write(FederationWrite::Acknowledge { rows, version }).await?;
+                }
+                if let Some(data) = &data {
+                    // With `lictor rejoin`, an operator has already chosen the data of these servers.
+                    let is_chosen =
+                        self.raft.catalog().primary_id().is_some_and(|former| self.has_abandoned(former));
+                    if is_chosen && !has_needed {
+                        return self.write(FederationWrite::AcceptOlderData).await.map(|()| None);
+                    }
+                    self.store(role, data, has_needed).await?;
+                }
+                self.record_success(data.as_deref());
+                Ok(data.map(|data| data.version).or(known))
+            }
+            Outcome::Copy(data) if greeting.role.name == self.identity.datacenter => {
+                self.store(role, &data, true).await?;
+                self.set_role(greeting.role).await.map(|()| None)
+            }
+            other => Err(LinkError::unexpected(&role.name, other)),
+        }
+    }
+
+    fn next_request(&self, known: Option<DataVersion>) -> Follow {
+        let catalog = self.raft.catalog();
+        let federation = catalog.federation().cloned().unwrap_or_default();
+        let changes = catalog.unsent_changes();
+        // Hosts may change faster than they are sent, which must not hold up revocations.
+        let has_more = known.is_none() && changes.rows.len() < catalog.outbox().len();
+        Follow {
+            seen: catalog.manages_own_hosts().then_some(federation.seen),
+            needed: federation.needed,
+            known: known.filter(|_| !federation.is_waiting || federation.needed != federation.seen),
+            changes,
+            has_more,
+        }
+    }
+
+    /// Stores a copy while the role is this one. A large copy takes several commands, so that each log entry stays small.
+    pub(super) async fn store(
+        &self,
+        role: &PrimaryRole,
+        data: &GlobalData,
+        has_needed: bool,
+    ) -> Result<(), LinkError> {
+        self.create_record().await?;
+        let lost = self.save_own_data(data).await?;
+        let steps = data.steps(&self.raft.catalog(), has_needed);
+        let mut remaining = lost.map(CopyStep::Lost).into_iter().chain(steps).peekable();
+        while remaining.peek().is_some() {
+            let mut steps = Vec::new();
+            let mut bytes = 0;
+            while let Some(step) = remaining.next_if(|_| bytes < COMMAND_BYTES) {
+                bytes += msgpack::bytes_of(&step);
+                steps.push(step);
+            }
+            self.write(FederationWrite::Store { role: role.clone(), steps }).await?;
+        }
+        Ok(())
+    }
+
+    fn record_success(&self, data: Option<&GlobalData>) {
+        let mut progress = lock(&self.progress);
+        progress.error = None;
+        progress.status.last_success = Some(now());
+        if let Some(data) = data {
+            progress.status.indexes = data.acls.indexes;
+        }
+    }
+
+    fn record_failure(&self, error: &LinkError, is_logged: bool) {
+        let text = format!("failed to copy from the primary datacenter: {error}");
+        if is_logged {
+            tracing::warn!("{text}");
+        }
+        let mut progress = lock(&self.progress);
+        progress.error = Some(error.to_string());
+        progress.status.last_error = Some((now(), text));
+    }
+}
