@@ -7,6 +7,7 @@ mod mistakes;
 mod neighbours;
 mod no_harm;
 mod packages;
+mod regions;
 mod resolver;
 mod routine;
 mod second_day;
