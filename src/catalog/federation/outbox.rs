@@ -121,6 +121,7 @@ impl Write<'_> {
         self.change_federation(|federation| federation.seen = version);
     }
 
+    /// Puts all own hosts and invitations into the outbox.
     /// `key_changed_at` is the time of the source's last change of the gossip keys.
     pub(super) fn resend(&mut self, own: &Text, version: DataVersion, key_changed_at: u64) {
         let is_own = |host: &HostIdentity| host.datacenter == *own && !host.is_former;
@@ -148,7 +149,7 @@ impl Write<'_> {
         self.add_to_outbox(OutboxRow { id: OutboxRow::SECRETS, is_new: has_new_key, ..OutboxRow::default() });
     }
 
-    /// Always gives the row a new index, so that the acknowledgement of an earlier change does not remove it.
+    /// Adds or updates a row. It always gets a new index, so that the acknowledgement of an earlier change does not remove it.
     fn add_to_outbox(&mut self, mut row: OutboxRow) {
         if let Some(former) = self.catalog.outbox().get(&row.id) {
             row.is_new |= former.is_new;

@@ -86,7 +86,7 @@ impl Catalog {
 }
 
 impl Write<'_> {
-    /// `now` is in nanoseconds since 1970.
+    /// Stores a role, and promotes or demotes this datacenter if needed. `now` is in nanoseconds since 1970.
     pub(super) fn set_role(&mut self, former: &Federation, role: PrimaryRole, now: u64) {
         match (former.is_primary(), role.name == former.own) {
             (true, false) => self.step_down(former, now),

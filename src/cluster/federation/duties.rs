@@ -27,7 +27,7 @@ const STORED_SERVERS: usize = 5;
 const NAMED_WRITES: usize = 3;
 
 impl Link {
-    /// Never returns on an invited server, until Raft stops.
+    /// Runs the link whenever this invited server leads, until Raft stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut leadership = self.raft.leadership();
         while self.is_invited()

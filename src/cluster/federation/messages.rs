@@ -51,8 +51,9 @@ pub struct Follow {
     pub changes: HostChanges,
     /// Whether more of the outbox follows. A copy would be outdated at once.
     pub has_more: bool,
-    /// The fields of the sender's record with these names. `seen` is `None` before its first copy.
+    /// A version that has all hosts that the sender has reported. `None` before its first copy.
     pub seen: Option<DataVersion>,
+    /// The version with the last copied change that the sender must not lose.
     pub needed: DataVersion,
     /// The last version that the sender has received. Without one, the response comes at once and has all records.
     pub known: Option<DataVersion>,
