@@ -59,8 +59,11 @@ mod write_events;
 
 pub use client::{ClientAgent, node_cache::NodeCache};
 pub use clock::{now, unix_nanos};
-pub use datacenters::known::{Datacenter, DatacenterError, Datacenters, RemoteServer};
 pub use datacenters::probes::probe_datacenters;
+pub use datacenters::{
+    datacenter::{Datacenter, RemoteServer},
+    known::{DatacenterError, Datacenters},
+};
 pub use identity::{COMPATIBLE_VERSION, Identity};
 pub use known_servers::{followed_datacenter_id, set_followed_datacenter_id, stored_datacenter_id};
 pub use leader::external::report::{NEVER_CHECKED, is_external_note};

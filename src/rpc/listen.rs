@@ -296,10 +296,8 @@ impl Connection {
         let answer = move |request| -> http2::Answer {
             request_flag.store(true, Ordering::Relaxed);
             counters.requests.add(1);
-            let (answer, counters) = (
-                dispatch::answer(handler.clone(), &permission, peer.as_ref(), request, &self.tasks),
-                counters.clone(),
-            );
+            let answer = dispatch::answer(handler.clone(), &permission, peer.as_ref(), request, &self.tasks);
+            let counters = counters.clone();
             Box::pin(async move {
                 let response = answer.await;
                 // A response without a body carries an error in its headers.

@@ -7,7 +7,8 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    known::{Datacenter, Datacenters},
+    datacenter::Datacenter,
+    known::Datacenters,
     outages::{Outages, ProbeError, Starts},
 };
 use crate::{own_request::OwnRequest, state::Cluster};

@@ -17,7 +17,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::known::{Datacenter, Datacenters};
+use super::{datacenter::Datacenter, known::Datacenters};
 use crate::{
     replica::{Action, Observed, Replica, ReplicaSettings, Selection},
     tokens::dns::DnsToken,

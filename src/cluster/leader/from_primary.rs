@@ -22,7 +22,7 @@ use super::{
     tokens::{now, try_propose},
 };
 use crate::{
-    datacenters::known::{Datacenter, Datacenters},
+    datacenters::{datacenter::Datacenter, known::Datacenters},
     own_request::OwnRequest,
     tokens::{agent::AgentTokens, purpose::TokenPurpose},
 };

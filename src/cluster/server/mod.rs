@@ -316,7 +316,8 @@ impl Server {
 
     /// Lets this server write these config entries as the leader, or copy those of the primary datacenter.
     pub(super) fn enable_entries(&self, entries: &[ConfigEntry]) {
-        let (own, primary) = (&self.identity.datacenter, self.tokens.configured_primary().clone());
+        let own = &self.identity.datacenter;
+        let primary = self.tokens.configured_primary().clone();
         self.duties.entries.get_or_init(|| match primary == *own {
             true => EntriesTask::Bootstrap { datacenter: primary, entries: entries.into() },
             false => {

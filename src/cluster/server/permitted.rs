@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Server;
 use crate::{
-    datacenters::known::Datacenter,
+    datacenters::datacenter::Datacenter,
     replica::{
         Source,
         permitted_catalogs::{PermittedCatalogs, Readable, TooManyParts},

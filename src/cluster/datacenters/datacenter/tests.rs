@@ -3,6 +3,7 @@
 use std::future::{pending, ready};
 
 use super::*;
+use crate::datacenters::known::Datacenters;
 
 fn known(datacenters: &[&str]) -> Datacenters {
     let known = Datacenters::new(rpc::Settings::default(), CancellationToken::new());
@@ -51,7 +52,7 @@ async fn requests_are_sent_to_the_nearest_servers_that_are_alive() {
     };
     let used = |servers: &[RemoteServer]| {
         datacenters.update(servers);
-        let south = datacenters.known.load()["south"].clone();
+        let south = datacenters.find("south").unwrap();
         let is_used = |number: &u8| south.rpc.is_server([10, 0, 0, *number].into());
         ((1..=3).filter(is_used).collect::<Vec<u8>>(), datacenters.get("south").is_ok())
     };
