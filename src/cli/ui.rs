@@ -147,11 +147,7 @@ pub async fn ui(mut client: Client, flags: Ui) -> Outcome {
 
 /// Tests the primary datacenter with a read, because a write could wait for a minute and still create a token.
 async fn find_primary(client: &Client) -> Result<Primary, Failure> {
-    let replication: Value = client
-        .read(Request::get("/v1/acl/replication"))
-        .await
-        .context("Error finding the primary datacenter")?;
-    let name = value_text(&replication["SourceDatacenter"]);
+    let name = client.primary_datacenter().await.context("Error finding the primary datacenter")?;
     let has_leader = async || {
         let request = Request::get("/v1/status/leader").with("dc", name.clone()).deadline(PRIMARY_WAIT);
         match client.read::<String>(request).await {

@@ -547,6 +547,16 @@ impl Client {
         self.read(Request::get("/v1/agent/self")).await
     }
 
+    /// Returns the name of the primary datacenter. It is empty if the requests go there anyway.
+    pub(crate) async fn primary_datacenter(&self) -> Result<String, ClientError> {
+        #[derive(serde::Deserialize)]
+        struct Replication {
+            #[serde(default, rename = "SourceDatacenter")]
+            source: String,
+        }
+        Ok(self.read::<Replication>(Request::get("/v1/acl/replication")).await?.source)
+    }
+
     pub async fn read<T: DeserializeOwned>(&self, request: Request) -> Result<T, ClientError> {
         self.ok(request).await?.read()
     }

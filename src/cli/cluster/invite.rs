@@ -10,13 +10,13 @@ use std::{
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{
     client::{Client, ClientError, Request, Response, if_found},
     failure::{Failure, Outcome, ResultExt},
     flags::{check_output, parse_duration},
-    output::{OutputFormat, count, print, print_error, print_serialized, table, value_text},
+    output::{OutputFormat, count, print, print_error, print_serialized, table},
 };
 use lictor_admission::InvitationLine;
 use lictor_io::{
@@ -289,8 +289,7 @@ fn describe(created: &Invitation) -> String {
 async fn read_open(client: &Client) -> Result<Response, Failure> {
     /// Time limit for the primary datacenter, which is enough for an election there.
     const PRIMARY_WAIT: Duration = Duration::from_secs(10);
-    let replication: Value = client.read(Request::get("/v1/acl/replication")).await.context(LISTING)?;
-    let primary = value_text(&replication["SourceDatacenter"]);
+    let primary = client.primary_datacenter().await.context(LISTING)?;
     let request = || Request::get("/v1/acl/invitations");
     if primary.is_empty() {
         return client.ok(request()).await.context(LISTING);

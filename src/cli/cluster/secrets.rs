@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
 use crate::{
     client::{Client, ClientError, Request},
     failure::{Failure, ResultExt},
-    output::value_text,
 };
 use lictor_admission::server::Overview;
 use lictor_catalog::syntax::first_names;
@@ -26,12 +23,8 @@ const NAMES_MAX: usize = 20;
 
 impl Secrets {
     pub async fn find(client: &Client) -> Result<Secrets, Failure> {
-        let replication = client.read::<Value>(Request::get("/v1/acl/replication")).await;
-        Ok(Secrets {
-            primary: value_text(
-                &replication.context("Error finding the primary datacenter")?["SourceDatacenter"],
-            ),
-        })
+        let primary = client.primary_datacenter().await.context("Error finding the primary datacenter")?;
+        Ok(Secrets { primary })
     }
 
     pub fn request(datacenter: &str) -> Request {

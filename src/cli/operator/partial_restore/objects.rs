@@ -44,12 +44,12 @@ pub async fn recover_entry(
 
 /// Returns the name of the primary datacenter. `None` if the requests go there anyway, or if it is unknown.
 async fn primary_datacenter(client: &Client) -> Option<String> {
-    let name = match client.read::<Value>(Request::get("/v1/acl/replication")).await {
-        Ok(replication) => replication["SourceDatacenter"].clone(),
+    let name = match client.primary_datacenter().await {
+        Ok(name) => name,
         // Without access control, the role cannot move, so the setting of the agent is current.
-        Err(_) => client.agent_info().await.ok()?["Config"]["PrimaryDatacenter"].clone(),
+        Err(_) => client.agent_info().await.ok()?["Config"]["PrimaryDatacenter"].as_str()?.into(),
     };
-    name.as_str().filter(|name| !name.is_empty()).map(String::from)
+    Some(name).filter(|name| !name.is_empty())
 }
 
 pub async fn recover_query(client: &Client, source: &Source, name: &str, mode: Mode) -> Outcome {
