@@ -53,10 +53,11 @@ impl dns::Forwarder for DatacenterForward {
             return Box::pin(ask_own_server(leader, query, token));
         }
         let token = self.token_elsewhere(&mut query);
-        let datacenters = self.cluster.datacenters();
-        let datacenter = datacenters.and_then(|datacenters| datacenters.get(&query.datacenter).ok());
+        let cluster = self.cluster.clone();
         Box::pin(async move {
-            let datacenter = datacenter.ok_or(ForwardError::Unreachable)?;
+            let datacenters = cluster.datacenters().ok_or(ForwardError::Unreachable)?;
+            datacenters.wait_for_rejoin(&query.datacenter).await;
+            let datacenter = datacenters.get(&query.datacenter).map_err(|_| ForwardError::Unreachable)?;
             datacenter.dns(&request(query, token)).await.map(forwarded_response).map_err(
                 |error| match error {
                     CallError::NoServers | CallError::Dial(_) | CallError::Denied(_) => {

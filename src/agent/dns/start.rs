@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use lictor_cluster::Cluster;
+use lictor_cluster::{Cluster, Datacenter};
 use lictor_dns::{CatalogState, Published};
 use lictor_io::pace::{RAPID, poll};
 use lictor_raft::Raft;
@@ -16,7 +16,8 @@ const CATALOG_WAIT: Duration = Duration::from_secs(2);
 
 /// Cancels `serves` once the agent can answer, or has waited long enough.
 pub async fn open_when_ready(cluster: Arc<Cluster>, published: Published, serves: CancellationToken) {
-    let _is_late = timeout(CATALOG_WAIT, poll(RAPID, || can_answer(&cluster, &published))).await;
+    let is_ready = || can_answer(&cluster, &published) && has_other_datacenters(&cluster, &published);
+    let _is_late = timeout(CATALOG_WAIT, poll(RAPID, is_ready)).await;
     serves.cancel();
 }
 
@@ -28,4 +29,15 @@ fn can_answer(cluster: &Cluster, published: &Published) -> bool {
         CatalogState::Forwarded => cluster.client().is_none_or(|client| client.has_reached_a_server()),
         CatalogState::Stale | CatalogState::Incomplete => false,
     }
+}
+
+/// Returns whether DNS has the stored names and replicas of the other datacenters. That needs no contact with them.
+fn has_other_datacenters(cluster: &Cluster, published: &Published) -> bool {
+    let known = cluster.known_datacenters();
+    let published = published.datacenters.load();
+    let is_published = |datacenter: &Arc<Datacenter>| {
+        let has_replica = datacenter.replica().is_some_and(|replica| !replica.state().borrow().is_unusable);
+        published.get(datacenter.name()).is_some_and(|other| !has_replica || other.catalog.load().is_some())
+    };
+    known.is_loaded() && known.by_distance().iter().all(is_published)
 }

@@ -5,7 +5,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use futures_util::{StreamExt, stream};
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, timeout},
+    time::{Instant, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -40,6 +40,8 @@ pub struct Datacenters {
     pub(super) outages: Mutex<Outages>,
     /// Whether further datacenters may exist, because this server has reached none of them yet.
     is_joining: AtomicBool,
+    /// The time at which the stored replicas were loaded.
+    loaded_at: OnceLock<Instant>,
     changes: watch::Sender<()>,
     /// Notified when a query was forwarded to a datacenter that has no replica here.
     forwarded: Arc<Notify>,
@@ -75,6 +77,8 @@ impl DatacenterError {
 pub(crate) const CHECK_WAIT: Duration = Duration::from_secs(2);
 /// Longest time that a client agent waits until this server has a replica.
 const REPLICA_WAIT: Duration = Duration::from_secs(10);
+/// Time after a start in which a query waits until gossip has found the servers of another datacenter again.
+const REJOIN_WAIT: Duration = Duration::from_secs(2);
 
 impl Datacenters {
     pub fn new(settings: rpc::Settings, stop: CancellationToken) -> Datacenters {
@@ -94,6 +98,7 @@ impl Datacenters {
             invited: Mutex::default(),
             outages: Mutex::default(),
             is_joining: AtomicBool::new(false),
+            loaded_at: OnceLock::new(),
             changes: watch::Sender::new(()),
             forwarded: Arc::default(),
             stop,
@@ -110,6 +115,24 @@ impl Datacenters {
     /// Returns whether further datacenters may exist.
     pub fn is_joining(&self) -> bool {
         self.is_joining.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_loaded(&self) {
+        self.loaded_at.get_or_init(Instant::now);
+    }
+
+    /// Returns whether each datacenter with a stored replica has it again.
+    #[doc(hidden)]
+    pub fn is_loaded(&self) -> bool {
+        self.loaded_at.get().is_some()
+    }
+
+    /// Waits while a datacenter has no servers only because this server has just started.
+    #[doc(hidden)]
+    pub async fn wait_for_rejoin(&self, name: &str) {
+        let Ok(datacenter) = self.find(name) else { return };
+        let deadline = self.loaded_at.get().copied().unwrap_or_else(Instant::now) + REJOIN_WAIT;
+        drop(timeout_at(deadline, self.changes().wait_for(|()| datacenter.has_servers())).await);
     }
 
     /// Returns a receiver that is notified when the datacenters or their replicas change.

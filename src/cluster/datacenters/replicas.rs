@@ -113,6 +113,7 @@ impl DatacenterReplicas {
                 self.start(datacenter).await;
             }
         }
+        self.datacenters.set_loaded();
         let mut changes = self.datacenters.changes();
         let mut names = self.own.as_ref().map(Replica::datacenters);
         while !stop.is_cancelled() {

@@ -13,7 +13,7 @@ const NAME_SERVER: &str = "10.98.0.254";
 pub fn start_loop(host: &Host, name: &str, line: &str) {
     host.sh(&format!(
         "cat >/run/{name}.sh <<'END'
-until test -e /run/{name}.end; do if ({line}) >/dev/null; then echo ok; else echo failed; fi; sleep 0.02; done
+until test -e /run/{name}.end; do if ({line}) >/dev/null; then echo ok; else date +failed@%s; fi; sleep 0.02; done
 END
         systemd-run -q -u {name} -p StandardOutput=append:/run/{name}.log sh /run/{name}.sh"
     ))
@@ -31,7 +31,11 @@ fn wait_for_rounds(host: &Host, name: &str, count: usize) {
 #[track_caller]
 pub fn end_loop(host: &Host, name: &str) {
     host.wait_for(&format!("touch /run/{name}.end; ! systemctl is-active {name}"), "");
-    assert_eq!(host.sh(&format!("sort -u /run/{name}.log")).success(), "ok\n", "{name} on {}", host.name);
+    let results = host.sh(&format!("sort -u /run/{name}.log")).success();
+    let log = results.lines().find_map(|line| line.strip_prefix("failed@")).map(|secs| {
+        host.sh(&format!("journalctl -u lictor -o short-unix -S @$(({secs} - 5)) -U @$(({secs} + 2))")).text()
+    });
+    assert_eq!(results, "ok\n", "{name} on {}\n{}", host.name, log.unwrap_or_default());
 }
 
 #[test]

@@ -3,7 +3,11 @@
 use serde_json::json;
 
 use crate::{
-    simulator::{disk::Syncs, links::links, now},
+    simulator::{
+        disk::Syncs,
+        links::{Quality, links},
+        now,
+    },
     site::{Program, Site, addresses, servers, sleep, watch_closely, watch_name},
     support::{DEADLINE, Process, machine, system::thread, try_request, wait_for},
 };
@@ -11,6 +15,8 @@ use crate::{
 scenarios![
     restart_and_crash_keep_instances_sessions_and_history,
     first_answers_after_a_restart_are_right_in_both_datacenters,
+    only_server_answers_for_other_datacenters_from_its_first_query,
+    first_query_after_a_restart_gets_the_stored_replica_of_another_datacenter,
     server_that_crashes_after_a_write_is_current_without_a_further_one,
     stopped_agent_fails_after_15_seconds_and_a_silent_one_sooner,
     ttl_keeps_running_across_a_restart_but_not_across_a_boot,
@@ -97,6 +103,43 @@ fn first_answers_after_a_restart_are_right_in_both_datacenters() {
             site.name
         );
         sleep(15);
+    }
+}
+
+/// A single server leads sooner than it finds the other servers.
+fn only_server_answers_for_other_datacenters_from_its_first_query() {
+    let mut oak = Site::joined("oak", &[]);
+    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    sleep(15);
+    links().poor.push((far.address.into(), Quality { loss_percent: 0, delay_millis_max: 80 }));
+    oak.stop();
+    oak.restart();
+    assert_eq!(oak.resolve("web.service.dc2.consul"), addresses(&[&far]));
+}
+
+/// The own catalog is current sooner than the slow disk has delivered all other replicas.
+fn first_query_after_a_restart_gets_the_stored_replica_of_another_datacenter() {
+    let mut oak = Site::joined("oak", &[]);
+    let mut ash = Site::joined("ash", &[&oak.invite(&[])]);
+    let others = ["bay", "box", "elm", "far", "fen", "fig", "fir", "sea"]
+        .map(|name| Site::joined(name, &[&oak.invite(&[&format!("-datacenter={name}")])]));
+    sleep(15);
+    for other in &others {
+        ash.wait_for_name(&format!("web.service.{}.consul", other.name), &[other]);
+    }
+    sleep(15);
+
+    // Only the client agent can still answer for `sea`, whose replica it loads last.
+    let [.., sea] = &others;
+    links().cut_off(oak.address, &[sea.address]);
+    oak.stop();
+    std::fs::remove_file(oak.folder.join("data/datacenters/sea.snapshot")).unwrap();
+    oak.restart();
+    machine(&ash.address.to_string()).disk.set_slowness(200);
+    for round in 0..3 {
+        ash.stop();
+        ash.restart();
+        assert_eq!(ash.resolve("web.service.sea.consul"), addresses(&[sea]), "round {round}");
     }
 }
 
