@@ -8,6 +8,7 @@ use foca::{Member, Message};
 use super::{Machine, join_leave::Stage};
 use crate::{
     identity::Id,
+    settings::Kind,
     wire::{
         Malformed,
         item::Item,
@@ -85,7 +86,7 @@ impl Machine {
                 if let Some((of, number)) = ack {
                     self.on_ack(of, number, coordinate.as_ref(), now);
                 }
-                let updates = self.filter_updates(updates, now);
+                let updates = self.filter_updates(updates, sender, now);
                 let is_only_for_broadcasts = header.message == Message::Gossip
                     && updates.is_empty()
                     && self.local.has_peers
@@ -131,7 +132,7 @@ impl Machine {
 
     /// Removes updates that foca would misjudge: about other identities of this node, about removed or
     /// unknown dead members, and those beyond the limit of members. Also removes repeated reports of a join.
-    fn filter_updates(&mut self, updates: Vec<Member<Id>>, now: Instant) -> Vec<Member<Id>> {
+    fn filter_updates(&mut self, updates: Vec<Member<Id>>, sender: Id, now: Instant) -> Vec<Member<Id>> {
         let me = self.me();
         let mut remaining = self.settings.members_max.saturating_sub(self.table.listed());
         let mut accepted = Vec::with_capacity(updates.len());
@@ -154,11 +155,21 @@ impl Machine {
                 accepted.push(update);
             } else if self.is_pruned(id) {
                 // The member was removed on purpose. foca no longer knows it, and would add it again.
+            } else if update.state() == foca::State::Down && id != sender && self.doubts_failure(id) {
+                self.verify_soon(id, now);
             } else if update.state() != foca::State::Alive || !self.is_known_alive(id, update.incarnation()) {
                 accepted.push(update);
             }
         }
         accepted
+    }
+
+    /// Returns whether a reported failure needs a test of its own. Between datacenters, the reporter may just lack a route.
+    fn doubts_failure(&self, id: Id) -> bool {
+        self.settings.kind == Kind::Wan
+            && id != self.me()
+            && self.suspicions.get(&id.key).is_none_or(|suspicion| suspicion.id != id)
+            && self.table.get(id.key).is_some_and(|entry| entry.id == id && entry.state == State::Alive)
     }
 
     /// Returns whether this member was removed from the list, in this or a later generation.

@@ -393,7 +393,7 @@ impl Machine {
         self.send(&id, &packet);
     }
 
-    fn verify_soon(&mut self, id: Id, now: Instant) {
+    pub(super) fn verify_soon(&mut self, id: Id, now: Instant) {
         if self.to_verify.len() < VERIFICATIONS_MAX && !self.to_verify.iter().any(|(known, _)| *known == id) {
             self.to_verify.push_back((id, now + VERIFY_DELAY));
         }

@@ -233,6 +233,7 @@ fn hub_reaches_spokes_that_cannot_reach_each_other() {
         }
         sleep(1);
     }
+    assert!(!oak.log().contains("a member failed"), "the hub has believed a spoke");
     watch_rows(&[&oak], &[], 1);
     links().heal();
     sleep(60);
