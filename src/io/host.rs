@@ -90,6 +90,12 @@ pub fn variable(name: &str) -> Option<String> {
     env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }
 
+/// Returns the command version of the older server that a scenario simulates. Always `None` in a real agent.
+pub fn simulated_command_version() -> Option<u32> {
+    if_simulated!(|world| world.variable("COMMAND_VERSION")?.parse().ok());
+    None
+}
+
 /// Returns a file in which the kernel describes the system, such as `/proc/loadavg`. It is empty if it cannot be read.
 pub fn system_file(path: &str) -> String {
     if_simulated!(|_world| String::new());

@@ -34,6 +34,8 @@ pub struct Site {
     pub is_bound: bool,
     /// The data directory of an agent that has joined without `lictor init`. Commands find their settings there.
     pub joined_data: Option<PathBuf>,
+    /// The newest version of the commands that this server writes, if that is not the current one.
+    pub command_version: Option<u32>,
 }
 
 impl Site {
@@ -45,12 +47,21 @@ impl Site {
             agent: None,
             is_bound: true,
             joined_data: None,
+            command_version: None,
         }
     }
 
     /// Sets a host up, and waits until it is a healthy member with the service `web`.
     pub fn joined(name: &'static str, arguments: &[&str]) -> Site {
         Site::new(name).join(arguments)
+    }
+
+    /// Adds a server of dc2 that gets all secrets from the primary datacenter, as it does beside a server with 0.3.0.
+    pub fn unlinked(name: &'static str, primary: &Site) -> Site {
+        let site = Site { command_version: Some(9), ..Site::new(name) };
+        let site = site.join(&[&primary.invite(&["-datacenter=dc2"])]);
+        sleep(15);
+        site
     }
 
     /// Returns a host whose agent chooses its address.
@@ -117,6 +128,9 @@ impl Site {
     pub fn start(&mut self) {
         self.agent = None;
         let mut command = self.command(&["agent", &format!("-config-dir={}", self.folder.display())]);
+        if let Some(version) = self.command_version {
+            command.env("COMMAND_VERSION", version.to_string());
+        }
         self.agent = Some(Process::start(&mut command));
     }
 

@@ -155,6 +155,9 @@ impl Server {
         let transport = RaftTransport { lanes: lanes.clone(), addresses: addresses.clone() };
         let data_dir = settings.raft.folder.as_deref().and_then(Path::parent).map(Path::to_owned);
         let (raft, task) = Raft::open(settings.raft, Arc::new(transport), stop.clone()).await?;
+        if let Some(version) = lictor_io::host::simulated_command_version() {
+            raft.set_command_version(version);
+        }
         setup.supervisor.include(raft.supervisor());
         let voters = VotersTask {
             node_id: identity.node_id,

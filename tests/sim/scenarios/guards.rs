@@ -14,7 +14,7 @@ use super::{
     refusals::{has_secrets, join_as_ivy, request_of, revoke},
     slips::delete_token,
     stranded::mesh_roots,
-    wire::{FalseServer, Key, ask, fetch, saved_secrets, unlink},
+    wire::{FalseServer, Key, ask, fetch, saved_secrets},
 };
 use crate::{
     simulator::{links::links, seed},
@@ -252,8 +252,8 @@ fn host_asks_all_servers_if_the_first_one_is_unknown() {
 }
 
 fn secondary_server_waits_for_the_primary_datacenter_if_a_neighbour_has_no_news() {
-    let (mut oak, mut far) = server_and_host("far", &["-datacenter=dc2"]);
-    unlink(&mut far);
+    let mut oak = Site::joined("oak", &[]);
+    let mut far = Site::unlinked("far", &oak);
     let neighbour = ScriptedServer::start(fresh_address(), &far, Offer::of(saved_secrets(&far)));
     ScriptedServer::replace(&mut oak, Offer::version(&far, NEWER).delayed());
     restart_with_servers(&mut far, &[neighbour.server.address]);
@@ -262,8 +262,8 @@ fn secondary_server_waits_for_the_primary_datacenter_if_a_neighbour_has_no_news(
 }
 
 fn named_primary_server_overrules_the_neighbours_for_an_hour() {
-    let (mut oak, mut far) = server_and_host("far", &["-datacenter=dc2"]);
-    unlink(&mut far);
+    let mut oak = Site::joined("oak", &[]);
+    let mut far = Site::unlinked("far", &oak);
     let neighbour = ScriptedServer::start(fresh_address(), &far, Offer::default());
     ScriptedServer::replace(&mut oak, Offer::version(&far, NEWER));
     restart_with_servers(&mut far, &[neighbour.server.address]);
@@ -319,9 +319,8 @@ fn host_completes_a_step_only_with_a_current_credential_and_leaf() {
 }
 
 fn secondary_server_waits_until_its_catalog_has_its_new_token() {
-    let (mut oak, mut far) = server_and_host("far", &["-datacenter=dc2"]);
-    unlink(&mut far);
-    sleep(5);
+    let mut oak = Site::joined("oak", &[]);
+    let far = Site::unlinked("far", &oak);
     let hands_out_secrets = || has_secrets(&fetch(&far, &Key::of(&far), request_of("dc2", "far")));
     assert!(hands_out_secrets());
     let secrets = HostSecrets {

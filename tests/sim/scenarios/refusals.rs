@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::{
     slips::{assert_needs_force, delete_token},
     stranded::save,
-    wire::{Key, Reply, ask, ask_from, fetch, relay, saved_secrets, unlink},
+    wire::{Key, Reply, ask, ask_from, fetch, relay, saved_secrets},
 };
 use crate::{
     simulator::{disk::Syncs, links::links, tcp},
@@ -32,6 +32,7 @@ scenarios![
     removed_server_hands_out_no_secrets,
     secondary_server_leaves_to_the_primary_datacenter_what_it_may_not_know,
     secondary_server_with_an_outdated_catalog_hands_out_no_wrong_secrets,
+    linked_server_hands_out_only_what_its_catalog_allows,
     host_gets_neither_the_name_nor_the_address_of_another_node,
     copy_is_reported_only_if_both_agents_run,
     servers_that_were_secured_by_hand_store_no_keys,
@@ -216,24 +217,14 @@ fn removed_server_hands_out_no_secrets() {
 
 fn secondary_server_leaves_to_the_primary_datacenter_what_it_may_not_know() {
     let oak = Site::joined("oak", &[]);
-    let mut far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
-    sleep(15);
-    assert!(
-        !has_secrets(&fetch(&far, &Key::of(&oak), request_of("dc1", "oak"))),
-        "a copy may lack the removal of oak"
-    );
-    unlink(&mut far);
+    let far = Site::unlinked("far", &oak);
     sleep(5);
     let key = Key::of(&far);
     let plain = || SecretsRequest { key: key.public(), ..request_of("dc2", "far") };
     assert!(!is_from_leader(fetch(&far, &key, plain())));
-    let needs_primary = |key, request| {
-        fetch(&far, key, request).is_err_and(|error| error.contains("the primary datacenter dc1"))
-    };
-    let key_of_oak = Key::of(&oak);
-    assert!(needs_primary(&key, SecretsRequest { number: u64::MAX, ..plain() }));
-    assert!(needs_primary(&key, SecretsRequest { needs_credential: true, ..plain() }));
-    assert!(needs_primary(&key_of_oak, request_of("dc1", "oak")));
+    assert!(is_from_leader(fetch(&far, &key, SecretsRequest { number: u64::MAX, ..plain() })));
+    assert!(is_from_leader(fetch(&far, &key, SecretsRequest { needs_credential: true, ..plain() })));
+    assert!(is_from_leader(fetch(&far, &Key::of(&oak), request_of("dc1", "oak"))));
 
     // Only a server with the authority believes that another server has checked the signature.
     let unsigned = HostAction::Secrets(plain().into());
@@ -243,12 +234,33 @@ fn secondary_server_leaves_to_the_primary_datacenter_what_it_may_not_know() {
 
 fn secondary_server_with_an_outdated_catalog_hands_out_no_wrong_secrets() {
     let oak = Site::joined("oak", &[]);
+    let far = Site::unlinked("far", &oak);
+    let invitation = oak.invite(&["-datacenter=dc2", "-uses=2"]);
+    let fen = Site::joined("fen", &[&invitation]);
+    let fetch_for_fen = || fetch(&far, &Key::of(&fen), request_of("dc2", "fen"));
+    sleep(15);
+    assert!(has_secrets(&fetch_for_fen()));
+    machine(&far.address.to_string()).disk.set_syncs(Syncs::Hang);
+
+    let key = Key::create();
+    join_as_ivy(far.address, &invitation, Some(&key));
+    assert!(!has_secrets(&fetch(&far, &key, request_of("dc2", "ivy"))), "dc2 would reject the token");
+
+    assert_eq!(revoke(&oak, "dc2/fen"), 200);
+    sleep(15);
+    assert!(!has_secrets(&fetch_for_fen()), "a removed host has the new gossip key");
+}
+
+fn linked_server_hands_out_only_what_its_catalog_allows() {
+    let oak = Site::joined("oak", &[]);
     let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
     let invitation = oak.invite(&["-datacenter=dc2", "-uses=2"]);
     let fen = Site::joined("fen", &[&invitation]);
     let fetch_for_fen = || fetch(&far, &Key::of(&fen), request_of("dc2", "fen"));
     sleep(15);
     assert!(has_secrets(&fetch_for_fen()));
+    let of_primary = fetch(&far, &Key::of(&oak), request_of("dc1", "oak"));
+    assert!(!has_secrets(&of_primary), "a copy may lack the removal of oak");
     machine(&far.address.to_string()).disk.set_syncs(Syncs::Hang);
 
     let former_keys = fen.keys("local");

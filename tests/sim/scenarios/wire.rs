@@ -248,15 +248,3 @@ pub fn read_array<const N: usize>(connection: &mut impl Read) -> io::Result<[u8;
     connection.read_exact(&mut bytes)?;
     Ok(bytes)
 }
-
-/// Restarts a linked server so that it gets all secrets from the primary datacenter, as it does before its first copy. `lictor rejoin`
-/// leaves this state until the catalog has a copy from the chosen servers.
-pub fn unlink(server: &mut Site) {
-    server.agent = None;
-    let file = std::fs::read(server.folder.join("data/host-secrets.json")).unwrap();
-    let mut stored: serde_json::Value = serde_json::from_slice(&file).unwrap();
-    stored["abandoned"] = serde_json::json!({"ids": [stored["secrets"]["primary_id"].take()]});
-    stored["secrets"]["primary_number"].take();
-    server.folder.write("data/host-secrets.json", &stored.to_string());
-    server.restart();
-}
