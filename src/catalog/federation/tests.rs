@@ -263,10 +263,12 @@ fn datacenter_changes_only_its_own_hosts_until_it_is_removed() {
     let foreign = HostWrite::Remove { datacenter: "dc1".into(), node: "1".into(), returns_use: false };
     assert_refused(&mut pair.secondary, host(foreign), "only the primary datacenter dc1");
     apply(&mut pair.secondary, join(OPEN, 3));
+    apply(&mut pair.secondary, invite(101, HostRole::Client));
     let mut changes = pair.secondary.unsent_changes();
     changes.datacenter = "dc1".into();
     apply(&mut pair.primary, FederationWrite::Merge(changes));
     assert_eq!(pair.primary.token(id(3)), None);
+    assert_eq!(pair.primary.invitation(id(101)), None);
 
     apply(&mut pair.primary, remove(2));
     assert_refused(
@@ -328,4 +330,64 @@ fn successor_repeats_the_new_host_tokens_of_a_deposed_primary() {
     apply(&mut pair.secondary, FederationWrite::Merge(pair.primary.unsent_changes()));
     let [deposed, successor] = pair.both().map(|catalog| &catalog.token(id(1)).unwrap().secret);
     assert!(deposed == successor && *successor != secret(1));
+}
+
+#[test]
+fn running_rotation_keeps_the_role() {
+    let mut pair = Pair::new();
+    pair.pin();
+    assert_refused(&mut pair.primary, FederationWrite::HandOver(role("dc2", 1)), "a rotation is running");
+}
+
+#[test]
+fn upload_takes_neither_the_id_nor_the_secret_of_another_token() {
+    for (accessor, secret) in [(id(3), secret(7)), (id(7), secret(3))] {
+        let mut pair = Pair::new();
+        let token = TokenWrite { accessor, secret: secret.clone(), ..Default::default() };
+        apply(&mut pair.primary, Command::Acl(AclWrite::CreateToken(token.into())));
+        for command in [join(OPEN, 3), remove(3)] {
+            apply(&mut pair.secondary, command);
+            pair.deliver(pair.secondary.unsent_changes());
+            assert_eq!(pair.primary.token_by_secret(&secret.0).unwrap().host, None);
+        }
+    }
+}
+
+#[test]
+fn waiting_datacenter_takes_only_removals_and_no_step_of_a_rotation() {
+    let mut pair = Pair::new();
+    let token = TokenWrite { accessor: id(7), secret: secret(7), ..Default::default() };
+    apply(&mut pair.secondary, join(OPEN, 3));
+    pair.exchange();
+    for command in [
+        Command::Acl(AclWrite::CreateToken(token.into())),
+        remove(3),
+        host(HostWrite::Secrets(SecretsWrite::Pin { rotation: 1 })),
+    ] {
+        apply(&mut pair.primary, command);
+    }
+    let steps = pair.primary.global_data(&"dc2".into(), 0, 0).unwrap().steps(&pair.secondary, false);
+    apply(&mut pair.secondary, FederationWrite::Store { role: role("dc1", 0), steps });
+    assert!(stored(&pair.secondary, 3).is_removed);
+    assert_eq!(pair.secondary.token(id(7)), None);
+    assert!(!pair.secondary.rotation().is_running());
+}
+
+#[test]
+fn older_primary_does_not_bring_its_gossip_key_back() {
+    let mut pair = Pair::new();
+    let backup = pair.primary.clone();
+    apply(
+        &mut pair.primary,
+        host(HostWrite::Secrets(SecretsWrite::ChangeKey { secret: secret(61), now: 1 })),
+    );
+    pair.copy();
+    pair.primary = backup;
+    apply(
+        &mut pair.secondary,
+        FederationWrite::Resend { version: pair.primary.data_version(), key_changed_at: 0 },
+    );
+    pair.exchange();
+    assert_eq!(shared(&pair.secondary).lan_keys(), [GossipKey::Derived(secret(61))]);
+    assert_eq!(shared(&pair.primary).key_change, KeyChange::Now);
 }

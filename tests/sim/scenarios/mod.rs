@@ -34,6 +34,7 @@ mod invited_hosts;
 mod kept_voters;
 mod large_pools;
 mod latest_queries;
+mod link_callers;
 mod listeners;
 mod long_runs;
 mod lost_datacenters;
@@ -134,6 +135,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     outage_reports::SCENARIOS,
     outages::SCENARIOS,
     overload::SCENARIOS,
+    link_callers::SCENARIOS,
     own_hosts::SCENARIOS,
     primary_role::SCENARIOS,
     primary_commands::SCENARIOS,

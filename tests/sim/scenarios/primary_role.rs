@@ -39,6 +39,8 @@ scenarios![
     first_datacenter_can_be_removed_after_a_planned_move,
     interrupted_planned_move_leaves_one_primary: 0..2,
     refused_moves_change_nothing,
+    role_stays_while_a_datacenter_is_not_upgraded,
+    role_needs_a_global_management_token,
     forced_move_fetches_the_newest_copy_and_the_old_primary_reports_its_lost_writes,
     removal_by_a_deposed_primary_applies_only_to_its_own_hosts,
     later_of_two_forced_moves_with_the_same_epoch_wins,
@@ -199,6 +201,27 @@ fn refused_moves_change_nothing() {
     links().heal();
     assert_united(&[&oak, &far]);
     wait_for_primary(&[&oak, &far], "dc1");
+}
+
+fn role_stays_while_a_datacenter_is_not_upgraded() {
+    let oak = Site::joined("oak", &[]);
+    let _third = Site::joined("box", &[&oak.invite(&["-datacenter=dc3"])]);
+    let far = Site::unlinked("far", &oak);
+    assert_fails(&try_move(&oak, &["dc3"]), "dc2 has no copy");
+    copy_admin_token(&oak, &far);
+    isolate(&[&far]);
+    assert_fails(&try_move(&far, &["-force", "dc2"]), "dc2 has no copy");
+}
+
+fn role_needs_a_global_management_token() {
+    let [oak, far] = regions();
+    let local = Token::create_with(&far, &["-local", "-policy-name=global-management"]).secret;
+    let limited = oak.token_with(r#"acl = "write" operator = "write""#);
+    sleep(2);
+    for token in [local, limited] {
+        let mut command = far.command(&["operator", "primary", "move", "-yes", "dc2"]);
+        assert_fails(&run_with_input(command.env("CONSUL_HTTP_TOKEN", token), ""), "needs a global token");
+    }
 }
 
 fn forced_move_fetches_the_newest_copy_and_the_old_primary_reports_its_lost_writes() {

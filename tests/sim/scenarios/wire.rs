@@ -94,6 +94,51 @@ pub fn fetch(server: &Site, key: &Key, mut request: SecretsRequest) -> Reply {
     exchange(connection, HostAction::Secrets(request.into()), None)
 }
 
+/// Sends one gRPC message with the certificate of `sender`, and returns the first message of the response, if there is one.
+pub fn call(sender: &Site, server: &Site, path: &str, message: &[u8]) -> Option<Vec<u8>> {
+    // The kinds and flags of HTTP/2 frames.
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const SETTINGS: u8 = 4;
+    const END_STREAM: u8 = 1;
+    const END_HEADERS: u8 = 4;
+    let length_of = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap().to_be_bytes();
+
+    let mut headers = Vec::new();
+    for (name, value) in [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":authority", "server"),
+        (":path", path),
+        ("content-type", "application/grpc"),
+    ] {
+        headers.extend(
+            [&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat(),
+        );
+    }
+    let data = [&[0][..], &length_of(message), message].concat();
+    let mut request = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    for (kind, flags, stream, content) in
+        [(SETTINGS, 0, 0, Vec::new()), (HEADERS, END_HEADERS, 1, headers), (DATA, END_STREAM, 1, data)]
+    {
+        request.extend([&length_of(&content)[1..], &[kind, flags, 0, 0, 0, stream], &content].concat());
+    }
+    let mut connection = connect(fresh_address(), server.address, Some(certificate(sender)));
+    connection.write_all(&request).unwrap();
+
+    let mut body = Vec::new();
+    loop {
+        let [high, middle, low, kind, flags, ..] = read_array::<9>(&mut connection).unwrap();
+        let mut content = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];
+        connection.read_exact(&mut content).unwrap();
+        match kind {
+            DATA => body.extend(content),
+            HEADERS if flags & END_STREAM != 0 => return body.get(5..).map(Vec::from),
+            _ => {}
+        }
+    }
+}
+
 /// Returns the secrets that a host has saved.
 pub fn saved_secrets(site: &Site) -> HostSecrets {
     Stored::parse(&std::fs::read(site.folder.join("data/host-secrets.json")).unwrap())

@@ -1,0 +1,137 @@
+//! Who may use the link between datacenters. A copy has all tokens and the key of the agents' CA.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use uuid::Uuid;
+
+use super::{
+    regions::{isolate, regions},
+    wire::{Key, ask, call},
+};
+use crate::{
+    site::{Site, sleep},
+    support::Process,
+};
+use lictor_admission::InvitationLine;
+use lictor_catalog::{HostAgent, Secret, msgpack};
+use lictor_io::net::tls::host_key_id;
+use lictor_rpc::{HostAction, HostResponse};
+
+scenarios![
+    only_servers_of_an_invited_datacenter_get_a_copy,
+    rotation_requires_a_known_key,
+    older_servers_take_no_part_in_the_link,
+];
+
+/// What a caller says about itself.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Greeting {
+    datacenter: String,
+    id: Uuid,
+}
+
+#[derive(Serialize)]
+struct Request {
+    greeting: Greeting,
+    action: &'static str,
+}
+
+#[derive(Deserialize)]
+struct Response {
+    greeting: Greeting,
+    outcome: Outcome,
+}
+
+#[derive(Debug, Deserialize)]
+enum Outcome {
+    Refused(String),
+    Copy(IgnoredAny),
+}
+
+#[derive(Serialize, Deserialize)]
+struct Part {
+    head: Head,
+    body: Bytes,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Head {
+    forwarded_key: Option<Uuid>,
+}
+
+/// Asks for a whole copy. With `original`, the sender says that it forwards the call of that host.
+fn fetch(sender: &Site, server: &Site, greeting: &Greeting, original: Option<&Site>) -> Option<Response> {
+    let head = Head { forwarded_key: original.map(|host| host_key_id(&Key::of(host).public())) };
+    let body = msgpack::encode(&Request { greeting: greeting.clone(), action: "Fetch" }).unwrap().into();
+    let reply =
+        call(sender, server, "/lictor.agents.v1/Link", &msgpack::encode(&Part { head, body }).unwrap())?;
+    Some(msgpack::decode(&msgpack::decode::<Part>(&reply).unwrap().body).unwrap())
+}
+
+fn greeting_of(server: &Site) -> Greeting {
+    fetch(server, server, &Greeting::default(), None).unwrap().greeting
+}
+
+#[track_caller]
+fn assert_copy(response: Option<Response>) {
+    let outcome = response.unwrap().outcome;
+    assert!(matches!(outcome, Outcome::Copy(_)), "{outcome:?}");
+}
+
+#[track_caller]
+fn assert_refused(response: Option<Response>, reason: &str) {
+    let outcome = response.unwrap().outcome;
+    assert!(matches!(&outcome, Outcome::Refused(text) if text.contains(reason)), "{outcome:?}");
+}
+
+const UNKNOWN: &str = "does not know the leader of dc2";
+
+fn only_servers_of_an_invited_datacenter_get_a_copy() {
+    let [oak, far, third] = regions();
+    let of_dc2 = greeting_of(&far);
+    let of_dc3 = greeting_of(&third);
+    assert_copy(fetch(&far, &oak, &of_dc2, None));
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    assert!(fetch(&ash, &oak, &of_dc2, None).is_none(), "a client agent has got a response");
+    assert_refused(fetch(&third, &oak, &Greeting { id: of_dc3.id, ..of_dc2.clone() }, None), UNKNOWN);
+
+    // Only a server of the same datacenter may forward a call.
+    assert_copy(fetch(&oak, &oak, &of_dc2, Some(&far)));
+    assert_refused(fetch(&third, &oak, &of_dc2, Some(&far)), UNKNOWN);
+
+    // A server that lags may still accept the certificate of a removed one.
+    isolate(&[&third]);
+    oak.run(&["remove", "-datacenter=dc3", "-all", "-yes"]).success();
+    assert_refused(fetch(&oak, &oak, &of_dc2, Some(&third)), UNKNOWN);
+    assert_refused(fetch(&far, &oak, &of_dc3, None), "has removed the datacenter dc3");
+}
+
+fn rotation_requires_a_known_key() {
+    let [oak, far, third] = regions();
+    let of_dc2 = greeting_of(&far);
+    assert_copy(fetch(&third, &oak, &of_dc2, None));
+    let _command = Process::start(&mut oak.command(&["rotate", "-yes"]));
+    oak.agent.as_ref().unwrap().wait_for_log("step=Pin");
+    assert_refused(fetch(&third, &oak, &of_dc2, None), UNKNOWN);
+    assert_copy(fetch(&far, &oak, &of_dc2, None));
+}
+
+fn older_servers_take_no_part_in_the_link() {
+    let oak = Site::joined("oak", &[]);
+    let mut far = Site::unlinked("far", &oak);
+    assert_refused(fetch(&oak, &far, &greeting_of(&oak), None), "all with lictor 0.4.0");
+
+    far.command_version = None;
+    far.restart();
+    sleep(15);
+    assert_copy(fetch(&oak, &far, &greeting_of(&oak), None));
+    let join = HostAction::Join {
+        invitation: oak.invite(&["-server"]).parse::<InvitationLine>().unwrap().secret,
+        node: "ivy".into(),
+        token: Secret(Uuid::max().to_string().into()),
+        agent: Some(HostAgent { key: Uuid::max(), version: "0.3.0".into(), ..HostAgent::default() }),
+    };
+    assert!(
+        matches!(ask(oak.address, join), Ok(HostResponse::Refused(text)) if text.contains("expected 0.4.0"))
+    );
+}
