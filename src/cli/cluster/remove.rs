@@ -208,14 +208,24 @@ async fn follow_key_change(client: &Client, was_invited: bool, advice: &str) -> 
         Ok(Overview { managed: true, key_change_waits: true, .. }) => {
             Ok(print("The gossip key changes within a day, as for all ephemeral hosts."))
         }
-        Ok(Overview { managed: true, key_change_due: false, awaited_hosts, awaited_datacenters, .. })
-            if awaited_hosts.is_empty() && awaited_datacenters.is_empty() =>
-        {
+        Ok(Overview {
+            managed: true,
+            key_change_due: false,
+            awaited_hosts,
+            awaited_datacenters,
+            silent_datacenters,
+            ..
+        }) if awaited_hosts.is_empty() && awaited_datacenters.is_empty() => {
             // The primary datacenter may not have received a removal that this one has written.
             if !secrets.primary.is_empty()
                 && client.read::<Overview>(Secrets::request("")).await.is_ok_and(|own| own.key_change_due)
             {
                 return Err(());
+            }
+            for name in silent_datacenters {
+                report(format!(
+                    "{name} does not respond, and keeps its gossip key until it returns. If it runs, remove its hosts there, too."
+                ));
             }
             Ok(print("The gossip key has changed. A host that is off gets the new one when it returns."))
         }

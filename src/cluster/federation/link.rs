@@ -133,7 +133,8 @@ impl Link {
     }
 
     /// Waits a moment until the writes of hosts have reached the primary datacenter, or from there the named one.
-    pub async fn settle(&self, datacenter: &str) {
+    /// Returns `false` if the named one may lack them.
+    pub async fn settle(&self, datacenter: &str) -> bool {
         let written = self.raft.catalog().index();
         let version = self.raft.catalog().data_version();
         let is_settled = || {
@@ -144,6 +145,15 @@ impl Link {
         };
         // A host waits only a little longer for the response to its join.
         let _catches_up_later = timeout(RESPONSE_WAIT / 2, poll(RAPID, is_settled)).await;
+        !self.is_behind(datacenter, version.index)
+    }
+
+    /// Returns whether a linked datacenter has not confirmed the data of this primary one up to an index.
+    fn is_behind(&self, datacenter: &str, index: u64) -> bool {
+        self.is_primary()
+            && *datacenter != *self.identity.datacenter
+            && self.raft.catalog().is_linked(datacenter)
+            && self.follower_index(datacenter).is_none_or(|confirmed| confirmed < index)
     }
 
     /// Lets the link try servers of the primary datacenter that an operator has named.

@@ -23,6 +23,7 @@ scenarios![
     host_removed_during_a_cut_gets_no_new_key_and_stays_removed,
     removal_in_the_primary_spares_a_new_host_with_the_same_name,
     only_server_is_replaced_during_a_cut,
+    removal_names_the_datacenter_that_keeps_its_gossip_key,
     server_that_joined_during_a_cut_leads_when_the_link_returns,
     server_that_joined_during_a_cut_leads_after_a_change_of_the_wan_key,
     server_that_joined_during_a_cut_leads_after_a_rotation_has_begun,
@@ -83,10 +84,13 @@ fn https_is_renewed_while_the_primary_is_lost() {
 fn invitation_revoked_elsewhere_works_until_the_link_returns() {
     let [oak, far] = regions();
     let create = || run_json(&oak, &["invite", "-format=json", "-datacenter=dc2", "-uses=5"]);
+    assert!(!oak.run(&["invite", "-revoke", create()["ID"].as_str().unwrap()]).stderr.contains("Warning"));
     let created = [create(), create()];
     isolate(&[&oak]);
     for (server, invitation) in [&oak, &far].into_iter().zip(&created) {
-        server.run(&["invite", "-revoke", invitation["ID"].as_str().unwrap()]).success();
+        let revoked = server.run(&["invite", "-revoke", invitation["ID"].as_str().unwrap()]);
+        revoked.success();
+        assert_eq!(revoked.stderr.contains("dc2 has not confirmed"), server.name == "oak", "{revoked:?}");
     }
     let [revoked_elsewhere, revoked_here] =
         created.each_ref().map(|created| created["Invitation"].as_str().unwrap());
@@ -222,6 +226,15 @@ fn server_that_joined_during_a_cut_leads_after_a_rotation_has_begun() {
 }
 
 /// The removed datacenter returns with a new leader, and then again with a higher epoch.
+fn removal_names_the_datacenter_that_keeps_its_gossip_key() {
+    let [oak, far] = regions();
+    let _fen = Site::joined("fen", &[&far.invite(&[])]);
+    isolate(&[&oak]);
+    sleep(180);
+    let printed = oak.run(&["remove", "-datacenter=dc2", "fen"]).text();
+    assert!(printed.contains("dc2 does not respond, and keeps its gossip key"), "{printed}");
+}
+
 fn nothing_is_accepted_from_a_removed_datacenter() {
     let [oak, far] = regions();
     isolate(&[&oak]);

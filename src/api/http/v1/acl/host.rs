@@ -72,11 +72,11 @@ pub async fn handle(call: Call) -> Outcome {
     let primary = call.api.cluster.token_resolver().primary_datacenter();
     let change = body.write(&catalog, authorization(&call)?.token(), &primary, (datacenter, node))?;
     write(&call, change).await?;
-    settle(&call, datacenter).await;
+    let warning = settle(&call, datacenter).await;
     // A waiting datacenter copies new and removed hosts, but no changed ones.
     let waits = primary == *call.api.datacenter()
         && catalog.waiting_datacenters().iter().any(|name| name.eq_ignore_ascii_case(datacenter));
-    let warning = if waits { not_copied(datacenter, &primary) } else { String::new() };
+    let warning = if waits { not_copied(datacenter, &primary) } else { warning };
     Ok(Reply::flag(true).with_warning(&warning))
 }
 

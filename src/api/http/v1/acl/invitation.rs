@@ -114,10 +114,8 @@ pub async fn revoke(call: Call) -> Outcome {
     let id =
         call.rest.parse().map_err(|_| HttpError::bad("expected the ID of an invitation, which is a UUID"))?;
     write(&call, HostWrite::Revoke(id)).await?;
-    if let Some(invitation) = catalog.invitation(id) {
-        settle(&call, &invitation.datacenter).await;
-    }
-    Ok(Reply::flag(true))
+    let Some(invitation) = catalog.invitation(id) else { return Ok(Reply::flag(true)) };
+    Ok(Reply::flag(true).with_warning(&settle(&call, &invitation.datacenter).await))
 }
 
 impl From<InviteError> for HttpError {
@@ -194,9 +192,13 @@ pub(super) fn catalog_for_hosts(call: &Call) -> Result<Arc<Catalog>, HttpError> 
 }
 
 /// Waits briefly until both the primary datacenter and that of the host have a write.
-pub(super) async fn settle(call: &Call, datacenter: &str) {
-    if let Some(server) = call.api.cluster.server() {
-        server.link().settle(&datacenter.to_lowercase()).await;
+/// Returns a warning if the latter may lack it, or else an empty text.
+pub(super) async fn settle(call: &Call, datacenter: &str) -> String {
+    match call.api.cluster.server() {
+        Some(server) if !server.link().settle(&datacenter.to_lowercase()).await => format!(
+            "{datacenter} has not confirmed this change yet. If it is cut off, repeat the command on one of its hosts."
+        ),
+        _ => String::new(),
     }
 }
 
