@@ -247,6 +247,15 @@ fn forced_move_fetches_the_newest_copy_and_the_old_primary_reports_its_lost_writ
     let shown = oak.run(&["operator", "primary", "show"]).text();
     assert!(shown.contains("unsent-policy") && !shown.contains(&copied.accessor), "{report}\n{shown}");
     assert!(!shown.contains(&lost.secret), "{shown}");
+    let operator = oak.token_with(r#"operator = "read" node_prefix "" { policy = "read" }"#);
+    for path in ["/v1/operator/problems", "/v1/operator/primary"] {
+        for (token, has_names) in [(oak.token("admin"), true), (operator.clone(), false)] {
+            eventually(path, || oak.request(&token, "GET", path, "").0 == 200, String::new);
+            let text = oak.request(&token, "GET", path, "").1;
+            assert!(text.to_lowercase().contains("lost") && text.contains("unsent") == has_names, "{text}");
+        }
+    }
+    assert!(!report.contains("unsent"), "the token of the host has read {report}");
     lost.wait_until_stored(&oak, false);
     assert!(allows_web(&oak) && !lost.works(&far));
     assert_eq!(oak.run(&["kv", "get", "own"]).success(), "1\n");

@@ -86,7 +86,9 @@ pub(crate) fn visible<'a>(call: &Call, problem: &'a Problem) -> (&'a str, &'a st
         true => has_node && service.split(',').all(|name| may_read(Resource::Service, name)),
         false => may_read(Resource::Service, service),
     };
-    let has_token = problem.code != Code::LargestWriter.row().name || call.may_list(Resource::Acl, "");
+    let names_tokens =
+        [Code::LargestWriter, Code::WritesLost].iter().any(|code| problem.code == code.row().name);
+    let has_token = !names_tokens || call.may_list(Resource::Acl, "");
     let is_full = has_services && has_token && (has_node || !full_text.contains(&**node));
     (if has_node { node } else { "" }, if is_full && !full_text.is_empty() { full_text } else { text })
 }
