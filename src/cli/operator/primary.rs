@@ -82,7 +82,7 @@ pub async fn move_role(client: Client, flags: Move) -> Outcome {
 
     // Show what would happen, and ask.
     let plan: MoveReport = send(&client, request().with("dry-run", "1"), &context).await?;
-    if plan.from == plan.to {
+    if plan.from == plan.to && !plan.forced {
         return print(format_args!("{name} is already the primary datacenter."));
     }
     print(describe_plan(&plan))?;
@@ -145,6 +145,9 @@ fn describe_plan(plan: &MoveReport) -> String {
     let MoveReport { from, to, copy_from, .. } = plan;
     if !plan.forced {
         return format!("The primary role moves from {from} to {to}. No write is lost.");
+    }
+    if from == to {
+        return format!("{to} keeps the primary role by force. All other datacenters get its {GLOBAL_DATA}.");
     }
     let age = match plan.copy_age_secs {
         Some(secs) => format!("is {} old", duration_text(Duration::from_secs(secs))),

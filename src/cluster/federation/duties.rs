@@ -84,7 +84,7 @@ impl Link {
             let primary = self.role().name;
             let is_linked = self.raft.catalog().federation().is_some();
             let is_out_of_contact = |name: &Text| match self.is_primary() {
-                true => self.follower_index(name).is_none(),
+                true => self.follower_index(name).is_none() || self.clients.in_gossip(name).is_none(),
                 false => self.is_down() && *name != primary,
             };
             self.greet_all(
@@ -113,8 +113,13 @@ impl Link {
 
     /// Reports what waits for an operator, and stores the addresses that gossip has.
     async fn watch(&self) {
-        let jobs = [Code::PrimaryHasOlderData, Code::DatacenterWaits, Code::WritesLost]
-            .map(|code| self.supervisor.job(code));
+        let jobs = [
+            Code::PrimaryHasOlderData,
+            Code::DatacenterWaits,
+            Code::WritesLost,
+            Code::RemovedPrimaryFollowed,
+        ]
+        .map(|code| self.supervisor.job(code));
         let mut changes = Watcher::new(&self.raft, vec![Table::Federation.topic()]);
         loop {
             for (job, cause) in jobs.iter().zip(self.causes()) {
@@ -133,7 +138,7 @@ impl Link {
     }
 
     /// Returns the cause of each problem in [`Link::watch`], if it exists.
-    fn causes(&self) -> [Option<String>; 3] {
+    fn causes(&self) -> [Option<String>; 4] {
         let catalog = self.raft.catalog();
         let federation = catalog.federation().cloned().unwrap_or_default();
         let waits = federation
@@ -145,6 +150,11 @@ impl Link {
             let named = &lost.first[..lost.first.len().min(NAMED_WRITES)];
             format!("{} in total: {}; the backup is {}", lost.count, named.join(", "), lost.backup)
         });
-        [waits, waiting.map(|names| names.join(", ")), lost]
+        let astray = lock(&self.progress)
+            .removed_primaries
+            .iter()
+            .find(|(name, _)| catalog.is_linked(name))
+            .map(|(name, removed)| format!("{name} follows {removed}"));
+        [waits, waiting.map(|names| names.join(", ")), lost, astray]
     }
 }

@@ -61,6 +61,8 @@ pub(super) struct Progress {
     pub period: Option<Uuid>,
     /// For each secondary datacenter, the time of its last request and the index that it had then.
     pub followers: BTreeMap<Text, (Instant, u64)>,
+    /// For each datacenter that follows one which was removed here, the name of that one.
+    pub removed_primaries: BTreeMap<Text, Text>,
     pub status: AclReplicationStatus,
     /// Why the last request to the primary datacenter has failed.
     pub error: Option<String>,
@@ -210,6 +212,13 @@ impl Link {
         names.filter(|name| *name != self.identity.datacenter).collect()
     }
 
+    /// Returns whether all servers of a formerly linked datacenter were removed.
+    pub(super) fn has_removed(&self, name: &Text) -> bool {
+        let catalog = self.raft.catalog();
+        catalog.federation().is_some_and(|federation| federation.datacenters.contains_key(name))
+            && !catalog.is_linked(name)
+    }
+
     pub(super) fn greeting(&self) -> Greeting {
         let federation = self.raft.catalog().federation().cloned().unwrap_or_default();
         let role = self.role();
@@ -262,6 +271,12 @@ impl Link {
     pub(super) async fn learn(&self, greeting: &Greeting) -> Result<(), LinkError> {
         let role = &greeting.role;
         let is_newer = role.epoch > 0 && *role > self.role() && role.name != self.identity.datacenter;
+        // The sender may have missed the removal of the datacenter that it follows.
+        if is_newer && self.has_removed(&role.name) {
+            lock(&self.progress).removed_primaries.insert(greeting.datacenter.clone(), role.name.clone());
+            return Ok(());
+        }
+        lock(&self.progress).removed_primaries.remove(&greeting.datacenter);
         if is_newer {
             self.create_record().await?;
         }

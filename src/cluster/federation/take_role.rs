@@ -106,7 +106,9 @@ impl Link {
         // A datacenter that has only been made the primary one by its setting still stores the role.
         let is_by_setting = role.epoch == 0
             && self.raft.catalog().federation().is_some_and(|federation| federation.promotion_index > 0);
-        if self.is_primary() && !(is_by_setting && order.is_forced) {
+        // Another datacenter follows one that was removed here.
+        let is_contested = greetings.iter().any(|greeting| greeting.role.epoch > 0 && greeting.role > role);
+        if self.is_primary() && !((is_by_setting || is_contested) && order.is_forced) {
             return Ok(report);
         }
         report.epoch =
@@ -195,7 +197,14 @@ impl Link {
         // A datacenter that waits has the data of other primary servers than one that does not.
         let comparable =
             greetings.iter().filter(|greeting| greeting.is_waiting == own.is_waiting && !self.is_primary());
+        let is_trusted = |greeting: &&Greeting| {
+            greeting
+                .copied
+                .as_ref()
+                .is_none_or(|copy| copy.role <= *role || !self.has_removed(&copy.role.name))
+        };
         let newest = comparable
+            .filter(is_trusted)
             .chain([&own])
             .max_by_key(|greeting| greeting.copied.as_ref().map(|copy| (&copy.role, copy.index)))
             .unwrap_or(&own);

@@ -433,6 +433,9 @@ table! {
         TwoPrimaries = "two_primaries",
             "several datacenters act as the primary one, so their tokens, intentions and config entries diverge",
             "set the same primary_datacenter on all servers and restart them; after `lictor operator primary move`, test port 8300 between the datacenters instead";
+        RemovedPrimaryFollowed = "removed_primary_followed",
+            "another datacenter follows a primary one that was removed here, so their tokens, intentions and config entries diverge",
+            "to enforce the removal, run `lictor operator primary move -force` with the name of this datacenter, and then `lictor rotate`; otherwise, reset the hosts here";
         PrimaryWithoutAuthority = "primary_without_authority",
             "primary_datacenter names this datacenter, but it lacks the agents' CA, so it cannot invite hosts, renew their certificates or rotate",
             "change the setting back and restart the servers; if the primary datacenter is lost, restore it with `sudo lictor init -restore FILE`";

@@ -39,6 +39,7 @@ scenarios![
     first_datacenter_can_be_removed_after_a_planned_move,
     interrupted_planned_move_leaves_one_primary: 0..2,
     refused_moves_change_nothing,
+    removed_datacenter_gets_no_role_through_a_third_one: 0..2,
     role_stays_while_a_datacenter_is_not_upgraded,
     role_needs_a_global_management_token,
     forced_move_fetches_the_newest_copy_and_the_old_primary_reports_its_lost_writes,
@@ -201,6 +202,36 @@ fn refused_moves_change_nothing() {
     links().heal();
     assert_united(&[&oak, &far]);
     wait_for_primary(&[&oak, &far], "dc1");
+}
+
+/// The role is taken back by the primary datacenter, or by a secondary one after that is lost.
+fn removed_datacenter_gets_no_role_through_a_third_one() {
+    let [mut oak, far, third] = regions();
+    let elm = Site::joined("elm", &[&oak.invite(&["-datacenter=dc4"])]);
+    copy_admin_token(&oak, &elm);
+    sleep(15);
+    isolate(&[&oak, &elm]);
+    oak.run(&["remove", "-datacenter=dc3", "-all", "-yes"]).success();
+    move_role(&third, &["-force", "dc3"]);
+    let token = Token::create(&third, "intruder");
+    token.wait_until_stored(&far, true);
+    sleep(90);
+
+    links().heal();
+    assert!(wait_for_code(&oak, "removed_primary_followed").contains("dc2 follows dc3"));
+    wait_for_primary(&[&oak, &elm], "dc1");
+    if seed().is_multiple_of(2) {
+        move_role(&oak, &["-force", "dc1"]);
+    } else {
+        oak.agent = None;
+        move_role(&elm, &["-force", "dc4"]);
+        oak.restart();
+    }
+    token.wait_until_stored(&far, false);
+    assert_united(&[&oak, &far, &elm]);
+    for server in [&oak, &far, &elm] {
+        assert!(!token.works(server) && !accepts_host(server, &third), "{}", server.name);
+    }
 }
 
 fn role_stays_while_a_datacenter_is_not_upgraded() {
