@@ -15,7 +15,10 @@ use crate::{
     flags::{duration_text, parse_duration},
     output::{count, print, value_text},
 };
-use lictor_api::http::PAGE_PATH;
+use lictor_api::http::{
+    PAGE_PATH,
+    primary::{self, RoleState},
+};
 use lictor_catalog::acl::Builtin;
 use lictor_io::pace::{MODERATE, QUICK, wait_until};
 
@@ -50,7 +53,7 @@ struct SignIn {
 struct Primary {
     /// Empty if it is the datacenter of the agent.
     name: String,
-    /// Whether it responds and has a leader.
+    /// Whether it has a leader that responds, and its new tokens are copied here.
     is_available: bool,
 }
 
@@ -156,7 +159,12 @@ async fn find_primary(client: &Client) -> Result<Primary, Failure> {
             _ => Ok(()),
         }
     };
-    let is_available = name.is_empty() || wait_until(PRIMARY_WAIT, MODERATE, has_leader).await.is_ok();
+    let is_followed = async || {
+        let state = client.read::<RoleState>(Request::get(primary::PATH)).await;
+        !state.is_ok_and(|state| state.waiting.contains(&state.datacenter))
+    };
+    let is_available = name.is_empty()
+        || is_followed().await && wait_until(PRIMARY_WAIT, MODERATE, has_leader).await.is_ok();
     Ok(Primary { name, is_available })
 }
 

@@ -104,6 +104,8 @@ fn secondary_keeps_its_newer_data_until_an_operator_confirms() {
         assert!(written.is_success() && written.stderr.contains("dc2"), "no warning: {written:?}");
     }
 
+    assert!(far.run(&["ui"]).success().contains("valid only in this datacenter"));
+
     changed.far.restart();
     wait_for_code(&changed.far, WAITS);
     changed.watch_changes(10);
