@@ -278,12 +278,17 @@ impl Datacenter {
         }
     }
 
+    /// Returns whether a failed request is reported, and no replica repeats the attempt.
+    pub(super) fn has_failed_request(&self) -> bool {
+        !self.supervisor.failures().is_empty() && self.replica().is_none()
+    }
+
     pub(super) fn report_failure(&self, cause: impl Display) {
         self.contact.attempted(String::new, Some(format!("datacenter {}: {cause}", self.name)));
     }
 
     /// Reports the result of a request. Each response shows that its servers can be reached.
-    fn report<T>(&self, result: &Result<T, CallError>) {
+    pub(super) fn report<T>(&self, result: &Result<T, CallError>) {
         match result {
             Err(error) if is_without_contact(error) => self.report_failure(error),
             _ => self.contact.succeeded(),

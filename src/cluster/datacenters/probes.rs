@@ -1,5 +1,5 @@
-//! Tests on each server whether other datacenters respond. It probes the primary datacenter, and those that gossip
-//! considers failed. Gossip can be wrong, because it also spreads the reports of servers that have no route there.
+//! Tests on each server whether other datacenters respond. It probes the primary datacenter, and those for which gossip
+//! or a request has failed. Gossip can be wrong, because it also spreads the reports of servers that have no route there.
 
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
@@ -72,9 +72,17 @@ impl Datacenter {
 async fn update_contact(datacenters: &Datacenters, name: &Text, is_primary: bool) {
     let mut result = Err(ProbeError::NoServers);
     if let Ok(datacenter) = datacenters.find(name) {
-        result = if datacenter.is_alive() && !is_primary { Ok(()) } else { probe(&datacenter).await };
+        let has_failed = datacenter.has_failed_request();
+        result = if datacenter.is_alive() && !is_primary && !has_failed {
+            Ok(())
+        } else {
+            probe(&datacenter).await
+        };
         let responds = matches!(result, Ok(()) | Err(ProbeError::NoLeader));
         datacenters.set_responding(&datacenter, responds);
+        if has_failed && responds {
+            datacenter.report(&Ok(()));
+        }
         if responds && !is_primary {
             result = Ok(());
         }

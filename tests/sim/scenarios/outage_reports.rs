@@ -17,6 +17,7 @@ scenarios![
     invited_datacenter_is_known_everywhere_until_it_is_removed,
     hub_reaches_spokes_that_cannot_reach_each_other,
     datacenter_that_only_gossip_misses_is_used_and_reported,
+    problem_of_a_failed_request_ends_without_another_one,
     two_primaries_by_hand_are_a_problem_until_one_gives_way,
     datacenters_without_access_control_conflict_only_by_their_settings,
     invited_primary_without_the_authority_is_a_problem,
@@ -254,6 +255,21 @@ fn datacenter_that_only_gossip_misses_is_used_and_reported() {
     links().blocked_ports.clear();
     sleep(30);
     oak.wait_for_status(Finished::is_success);
+}
+
+fn problem_of_a_failed_request_ends_without_another_one() {
+    let oak = Site::joined("oak", &[]);
+    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    sleep(30);
+    links().blocked_ports.insert((far.address.into(), 8300));
+    for _ in 0..5 {
+        assert_eq!(oak.request(&oak.token("admin"), "GET", "/v1/catalog/services?dc=dc2", "").0, 500);
+        sleep(5);
+    }
+    only_row(rows(&oak), "datacenter_unreachable", &["dc2"]);
+    links().blocked_ports.clear();
+    sleep(20);
+    watch_rows(&[&oak], &[], 1);
 }
 
 fn two_primaries_by_hand_are_a_problem_until_one_gives_way() {
