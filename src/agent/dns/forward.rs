@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use lictor_api::http::Pending;
 use lictor_catalog::Secret;
-use lictor_cluster::{Cluster, Server};
+use lictor_cluster::{Cluster, Datacenter, Server};
 use lictor_dns::{self as dns, ForwardError, ForwardedQuery, ForwardedResponse};
 use lictor_rpc as rpc;
 use lictor_rpc::{CallError, DnsRequest, DnsResponse, Failure};
@@ -58,17 +58,34 @@ impl dns::Forwarder for DatacenterForward {
             let datacenters = cluster.datacenters().ok_or(ForwardError::Unreachable)?;
             datacenters.wait_for_rejoin(&query.datacenter).await;
             let datacenter = datacenters.get(&query.datacenter).map_err(|_| ForwardError::Unreachable)?;
-            datacenter.dns(&request(query, token)).await.map(forwarded_response).map_err(
-                |error| match error {
+            ask_datacenter(&cluster, &datacenter, request(query, token))
+                .await
+                .map(forwarded_response)
+                .map_err(|error| match error {
                     CallError::NoServers | CallError::Dial(_) | CallError::Denied(_) => {
                         ForwardError::Unreachable
                     }
                     CallError::Forbidden(reason) => ForwardError::Forbidden(reason),
                     other => ForwardError::Failed(other.to_string()),
-                },
-            )
+                })
         })
     }
+}
+
+/// Sends a query to another datacenter, and repeats it if that does not know the token of a new host yet.
+async fn ask_datacenter(
+    cluster: &Cluster,
+    datacenter: &Datacenter,
+    request: DnsRequest,
+) -> Result<DnsResponse, CallError> {
+    let result = datacenter.dns(&request).await;
+    if matches!(result, Err(CallError::Forbidden(_)))
+        && let Some(token) =
+            cluster.read_source().catalog().substitute_for_dns(&request.token, datacenter.name())
+    {
+        return datacenter.dns(&DnsRequest { token, ..request }).await;
+    }
+    result
 }
 
 impl DatacenterForward {

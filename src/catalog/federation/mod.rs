@@ -27,7 +27,7 @@ pub use records::{
     PrimaryRole,
 };
 
-use crate::{Answer, Catalog, Command, Refusal, Secret, Table, Text, command::write::Write};
+use crate::{Answer, Catalog, Command, HostIdentity, Refusal, Secret, Table, Text, command::write::Write};
 
 /// The command version that introduced federations.
 pub const VERSION: u32 = 10;
@@ -110,6 +110,30 @@ impl Catalog {
     pub fn is_linked(&self, datacenter: &str) -> bool {
         self.federation().is_some_and(|federation| federation.datacenters.contains_key(datacenter))
             && self.invited_servers().any(|server| *server.datacenter == *datacenter)
+    }
+
+    /// Returns the token of an older server that may read the same in the datacenter `target` as the token of a host here.
+    /// Without the primary datacenter, `target` does not learn of new hosts, but DNS must work for them.
+    #[doc(hidden)]
+    pub fn substitute_for_dns(&self, secret: &Secret, target: &str) -> Option<Secret> {
+        let own = &self.federation()?.own;
+        let is_of_agent =
+            |host: &HostIdentity| !host.is_removed && !host.is_for_replication && !host.is_former;
+        let token = self.token_by_secret(&secret.0)?;
+        token.host.as_ref().filter(|host| host.datacenter == *own && is_of_agent(host))?;
+
+        // A host has further rights only in its own datacenter.
+        let servers = self.invited_servers().filter(|server| *server.datacenter != *target);
+        let candidates =
+            servers.flat_map(|server| self.host_tokens(&server.datacenter, &server.node)).filter(|other| {
+                other.host.as_deref().is_some_and(is_of_agent)
+                    && other.links == token.links
+                    && other.roles == token.roles
+            });
+        candidates
+            .min_by_key(|other| other.created_at)
+            .map(|oldest| oldest.secret.clone())
+            .filter(|found| found != secret)
     }
 
     /// Returns the datacenters that do not follow the older data of the primary one.

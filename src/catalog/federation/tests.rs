@@ -391,3 +391,26 @@ fn older_primary_does_not_bring_its_gossip_key_back() {
     assert_eq!(shared(&pair.secondary).lan_keys(), [GossipKey::Derived(secret(61))]);
     assert_eq!(shared(&pair.primary).key_change, KeyChange::Now);
 }
+
+#[test]
+fn only_a_current_host_has_a_substitute_with_equal_rights() {
+    let mut pair = Pair::new();
+    apply(&mut pair.secondary, join(OPEN, 3));
+    let substitute = |pair: &Pair, number, target| pair.secondary.substitute_for_dns(&secret(number), target);
+    assert_eq!(substitute(&pair, 3, "dc1"), Some(secret(2)));
+    assert_eq!(substitute(&pair, 1, "dc1"), None, "a host of another datacenter");
+
+    pair.exchange();
+    let policies = vec![Link::Id(Builtin::GlobalManagement.id())];
+    apply(
+        &mut pair.primary,
+        Command::Acl(AclWrite::UpdateToken(
+            TokenWrite { accessor: id(2), policies, ..Default::default() }.into(),
+        )),
+    );
+    pair.copy();
+    assert_eq!(substitute(&pair, 3, "dc1"), None, "the server has more rights");
+    assert_eq!(substitute(&pair, 3, "dc3"), Some(secret(1)));
+    apply(&mut pair.secondary, remove(3));
+    assert_eq!(substitute(&pair, 3, "dc3"), None);
+}

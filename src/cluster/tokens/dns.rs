@@ -75,6 +75,11 @@ impl DnsToken {
         }
     }
 
+    /// Returns the token that this server tries after a datacenter has rejected `secret`. See [`Catalog::substitute_for_dns`].
+    pub(crate) fn substitute(&self, secret: &Secret, datacenter: &str) -> Option<Secret> {
+        self.raft.as_ref()?.catalog().substitute_for_dns(secret, datacenter)
+    }
+
     /// Returns whether a rotation explains the rejection of a token. It is about to replace the token, or has just created
     /// it, so that another datacenter may not have copied it yet.
     pub(crate) fn is_in_rotation(&self, secret: &Secret) -> bool {

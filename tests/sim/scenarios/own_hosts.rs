@@ -3,9 +3,9 @@
 use super::{
     invited_hosts::reset,
     regions::{
-        WEB_IN_DC1, WEB_IN_DC2, accepts_host, admit, assert_fails, assert_united, copy_admin_token,
-        eventually, isolate, isolate_at_once, move_role, read, regions, run_json, switch_off, switch_on,
-        wait_for_name, wait_for_output, wait_for_primary,
+        WEB_IN_DC1, WEB_IN_DC2, WEB_IN_DC3, accepts_host, admit, assert_fails, assert_united,
+        copy_admin_token, eventually, isolate, isolate_at_once, move_role, read, regions, run_json,
+        switch_off, switch_on, wait_for_name, wait_for_output, wait_for_primary,
     },
     rotation::rotate,
     stranded::set_clock,
@@ -23,6 +23,7 @@ scenarios![
     host_removed_during_a_cut_gets_no_new_key_and_stays_removed,
     removal_in_the_primary_spares_a_new_host_with_the_same_name,
     only_server_is_replaced_during_a_cut,
+    new_hosts_resolve_the_names_of_another_survivor,
     removal_names_the_datacenter_that_keeps_its_gossip_key,
     server_that_joined_during_a_cut_leads_when_the_link_returns,
     server_that_joined_during_a_cut_leads_after_a_change_of_the_wan_key,
@@ -233,6 +234,19 @@ fn removal_names_the_datacenter_that_keeps_its_gossip_key() {
     sleep(180);
     let printed = oak.run(&["remove", "-datacenter=dc2", "fen"]).text();
     assert!(printed.contains("dc2 does not respond, and keeps its gossip key"), "{printed}");
+}
+
+fn new_hosts_resolve_the_names_of_another_survivor() {
+    let [mut oak, far, mut third] = regions();
+    switch_off(&mut oak);
+    let fen = Site::joined("fen", &[&far.invite(&["-server"])]);
+    let fig = Site::joined("fig", &[&far.invite(&[])]);
+    sleep(15);
+    watch_name(&[&fen, &fig], WEB_IN_DC3, &[&third], 20);
+
+    // They have replicas, too.
+    switch_off(&mut third);
+    watch_name(&[&fen, &fig], WEB_IN_DC3, &[&third], 20);
 }
 
 fn nothing_is_accepted_from_a_removed_datacenter() {

@@ -41,12 +41,14 @@ impl Replica {
                 let data = self.data();
                 (position(&data.received), data.scope)
             });
+            // After a rejection, the own token and its substitute take turns.
+            let substitute = (retry.rejections % 2 == 1).then(|| self.0.token.substitute(&token, datacenter));
             let request = ReplicaRequest {
                 datacenter: self.0.settings.datacenter.clone(),
                 // After an invalid batch, a complete copy may help.
                 known: known.filter(|_| !retry.needs_complete_copy),
                 scope,
-                token: token.clone(),
+                token: substitute.flatten().unwrap_or_else(|| token.clone()),
                 compares_digests: true,
                 version: COMMAND_VERSION,
                 wants_coordinates: self.0.node_cache.is_some(),
