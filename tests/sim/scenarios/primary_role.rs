@@ -39,6 +39,7 @@ scenarios![
     first_datacenter_can_be_removed_after_a_planned_move,
     interrupted_planned_move_leaves_one_primary: 0..2,
     refused_moves_change_nothing,
+    management_token_of_a_lost_rotation_is_read_on_a_survivor,
     removed_datacenter_gets_no_role_through_a_third_one: 0..2,
     role_stays_while_a_datacenter_is_not_upgraded,
     role_needs_a_global_management_token,
@@ -232,6 +233,25 @@ fn removed_datacenter_gets_no_role_through_a_third_one() {
     for server in [&oak, &far, &elm] {
         assert!(!token.works(server) && !accepts_host(server, &third), "{}", server.name);
     }
+}
+
+fn management_token_of_a_lost_rotation_is_read_on_a_survivor() {
+    let [mut oak, far] = regions();
+    let command = Process::start(&mut oak.command(&["rotate", "-yes"]));
+    far.agent.as_ref().unwrap().wait_for_log("step=LockOut");
+    oak.agent = None;
+    drop(command);
+    sleep(15);
+    assert_fails(&try_move(&far, &["-force", "dc2"]), "ACL not found");
+
+    let stored: Value =
+        serde_json::from_slice(&fs::read(far.folder.join("data/host-secrets.json")).unwrap()).unwrap();
+    let replication = stored["secrets"]["replication_token"].as_str().unwrap();
+    let list = far.run(&["acl", "token", "list", "-format=json", "-token", replication]).success();
+    let tokens: Vec<Value> = serde_json::from_str(&list).unwrap();
+    let admin = tokens.iter().find(|token| token["Policies"][0]["Name"] == "global-management").expect(&list);
+    far.folder.write("keys/admin.token", admin["SecretID"].as_str().unwrap());
+    move_role(&far, &["-force", "dc2"]);
 }
 
 fn role_stays_while_a_datacenter_is_not_upgraded() {
