@@ -125,7 +125,8 @@ impl Write<'_> {
             // A cut-off predecessor may keep raising its own version.
             shared.number = shared.number.max(now / 1_000_000);
             shared.primary_number = None;
-            if !shared.own_keys.is_empty() {
+            // Restored servers may have given the keys to hosts that are removed here.
+            if !shared.own_keys.is_empty() || former.is_waiting {
                 shared.key_change = KeyChange::Now;
             }
         });

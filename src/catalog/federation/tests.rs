@@ -371,6 +371,10 @@ fn waiting_datacenter_takes_only_removals_and_no_step_of_a_rotation() {
     assert!(stored(&pair.secondary, 3).is_removed);
     assert_eq!(pair.secondary.token(id(7)), None);
     assert!(!pair.secondary.rotation().is_running());
+
+    assert_eq!(shared(&pair.secondary).key_change, KeyChange::Never);
+    apply(&mut pair.secondary, FederationWrite::SetRole { role: role("dc2", 1), now: 0 });
+    assert_eq!(shared(&pair.secondary).key_change, KeyChange::Now, "a revived host may have the keys");
 }
 
 #[test]
