@@ -432,7 +432,7 @@ table! {
             "open that port for UDP in the firewalls of this host and of the others";
         TwoPrimaries = "two_primaries",
             "several datacenters act as the primary one, so their tokens, intentions and config entries diverge",
-            "set the same primary_datacenter on all servers and restart them; after `lictor operator primary move`, test port 8300 between the datacenters instead";
+            "set the same primary_datacenter on all servers and restart them, which replaces that data in the other datacenters; after `lictor operator primary move`, test port 8300 between the datacenters instead";
         RemovedPrimaryFollowed = "removed_primary_followed",
             "another datacenter follows a primary one that was removed here, so their tokens, intentions and config entries diverge",
             "to enforce the removal, run `lictor operator primary move -force` with the name of this datacenter, and then `lictor rotate`; otherwise, reset the hosts here";
