@@ -83,7 +83,7 @@ impl Catalog {
         let federation = self.federation()?;
         let version = self.data_version();
         let origin = match federation.is_primary() {
-            true => CopyOrigin { role: federation.role.clone(), index: version.index, current_at: now },
+            true => federation.origin(version.index, now),
             false => federation.copied.clone()?,
         };
         // A restore brings records back with their former indexes.

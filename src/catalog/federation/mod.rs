@@ -23,8 +23,8 @@ pub use losses::{LostWrite, WriteKind};
 pub use outbox::HostChanges;
 pub(crate) use records::Tables;
 pub use records::{
-    CopyOrigin, DataVersion, Federation, Inheritance, LinkedDatacenter, LostWrites, OutboxRow, Period,
-    PrimaryRole,
+    CopyOrigin, DataVersion, DeletedKey, Federation, Inheritance, LinkedDatacenter, LostWrites, OutboxRow,
+    Period, PrimaryRole,
 };
 
 use crate::{Answer, Catalog, Command, HostIdentity, Refusal, Secret, Table, Text, command::write::Write};

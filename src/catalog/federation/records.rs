@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
-    AuthMethod, BindingRule, CaRoots, CaState, Catalog, Mismatch, Text,
+    AclId, AuthMethod, BindingRule, CaRoots, CaState, Catalog, Mismatch, RecordKey, Text,
     access::host_table,
     acl::{Operation, Resource, Right},
     table::{Distribution, OnRestore, Reader, Record, Stored, indexes_in_fields},
@@ -37,6 +37,9 @@ pub struct Federation {
     pub is_waiting: bool,
     /// What this datacenter has lost when it was deposed, until an operator confirms it.
     pub lost: Option<LostWrites>,
+    /// The last global records that this datacenter has deleted as the primary one, with the index of each deletion. The newest
+    /// is first.
+    pub deletions: Vec<(u64, DeletedKey)>,
     pub created: u64,
     pub modified: u64,
 }
@@ -88,6 +91,17 @@ pub struct CopyOrigin {
     pub index: u64,
     /// A time at which the data was current.
     pub current_at: u64,
+    /// The IDs of the last periods of that datacenter. They show where restored servers have left this history.
+    pub periods: Vec<Uuid>,
+}
+
+/// The key of a deleted global record. [`RecordKey`] has no stored form for the tables of access control.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum DeletedKey {
+    Acl(AclId),
+    AuthMethod(Text),
+    BindingRule(Uuid),
+    Other(RecordKey),
 }
 
 /// The writes of a deposed primary datacenter that its successor does not have.
@@ -135,6 +149,9 @@ pub(crate) struct Tables {
     pub outbox: Stored<OutboxRow>,
 }
 
+/// Maximum number of periods that a copy names. After the restore of an older backup, all differences count as lost writes.
+const COPIED_PERIODS_MAX: usize = 64;
+
 impl Catalog {
     /// Returns `None` until this datacenter has been linked with another one.
     #[doc(hidden)]
@@ -158,9 +175,25 @@ impl Federation {
         self.copied.as_ref().is_some_and(|copied| copied.role.name == self.own)
     }
 
+    /// Returns the origin of the data that this datacenter has written up to an index.
+    pub(super) fn origin(&self, index: u64, now: u64) -> CopyOrigin {
+        let periods = self.periods.iter().take(COPIED_PERIODS_MAX).map(|period| period.id).collect();
+        CopyOrigin { role: self.role.clone(), index, current_at: now, periods }
+    }
+
     pub(super) fn end_period(&mut self, index: u64) {
         if let Some(period) = self.periods.first_mut() {
             period.end.get_or_insert(index);
+        }
+    }
+}
+
+impl From<&RecordKey> for DeletedKey {
+    fn from(key: &RecordKey) -> DeletedKey {
+        match key {
+            RecordKey::AclAuthMethods(name) => DeletedKey::AuthMethod(name.clone()),
+            RecordKey::AclBindingRules(id) => DeletedKey::BindingRule(*id),
+            _ => key.acl_id().map_or_else(|| DeletedKey::Other(key.clone()), DeletedKey::Acl),
         }
     }
 }

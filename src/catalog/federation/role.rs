@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::records::{CopyOrigin, DataVersion, Federation, Inheritance, PrimaryRole};
+use super::records::{DataVersion, Federation, Inheritance, PrimaryRole};
 use crate::{
     AclWrite, AuthMethod, BindingRule, CaRoot, CaRoots, CaState, Catalog, Command, HostWrite, KeyChange,
     RecordKey, Refusal, SecretsWrite, SetCa, Text, Token, command::write::Write,
@@ -103,7 +103,7 @@ impl Write<'_> {
         let index = self.index;
         self.change_authority(|authority| authority.shared.primary_number = Some(authority.shared.number));
         self.change_federation(|federation| {
-            federation.copied = Some(CopyOrigin { role: former.role.clone(), index, current_at: now });
+            federation.copied = Some(former.origin(index, now));
             federation.seen = DataVersion::default();
         });
     }

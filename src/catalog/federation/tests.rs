@@ -4,8 +4,9 @@ use uuid::Uuid;
 
 use super::*;
 use crate::{
-    AclWrite, AgentsAuthority, GossipKey, HostAgent, HostIdentity, HostRole, HostWrite, Invitation,
-    KeyChange, Link, LockOut, NewHost, Policy, SecretsWrite, SharedSecrets, TokenWrite, acl::Builtin,
+    AclWrite, AgentsAuthority, AuthMethod, BindingRule, GossipKey, HostAgent, HostIdentity, HostRole,
+    HostWrite, Invitation, KeyChange, Link, LockOut, NewHost, Policy, RecordKey, SecretsWrite, SharedSecrets,
+    TokenWrite, acl::Builtin, msgpack,
 };
 
 /// `dc1` with the server 1, and the linked `dc2` with the server 2. Hosts and invitations are known by numbers.
@@ -417,4 +418,45 @@ fn only_a_current_host_has_a_substitute_with_equal_rights() {
     assert_eq!(substitute(&pair, 3, "dc3"), Some(secret(1)));
     apply(&mut pair.secondary, remove(3));
     assert_eq!(substitute(&pair, 3, "dc3"), None);
+}
+
+#[test]
+fn restored_primary_reports_all_missing_records_once_it_has_forgotten_deletions() {
+    for (further_deletions, expected) in [(0, 0), (1023, 0), (1024, 1)] {
+        let mut pair = Pair::new();
+        let policy =
+            |number: u128| Policy { id: id(number), name: number.to_string().into(), ..Policy::default() };
+        let create = |number| Command::Acl(AclWrite::CreatePolicy(policy(number).into()));
+        let mut restored = pair.primary.clone();
+        apply(&mut pair.primary, create(200));
+        pair.copy();
+
+        apply(&mut restored, FederationWrite::Begin(id(2)));
+        for _ in 0..further_deletions {
+            apply(&mut restored, create(201));
+            apply(&mut restored, Command::Acl(AclWrite::DeletePolicy(id(201))));
+        }
+        for catalog in [&mut restored, &mut pair.secondary] {
+            apply(catalog, FederationWrite::SetRole { role: role("dc2", 1), now: 0 });
+        }
+        let copy = pair.secondary.global_data(&"dc1".into(), 0, 0).unwrap();
+        assert_eq!(copy.lost_writes(&restored).len(), expected, "after {further_deletions} deletions");
+    }
+}
+
+#[test]
+fn remembered_deletions_can_be_stored() {
+    let mut catalog = Pair::new().primary;
+    let method = AuthMethod { name: "people".into(), kind: "jwt".into(), ..AuthMethod::default() };
+    let rule = BindingRule { id: id(201), auth_method: method.name.clone(), ..BindingRule::default() };
+    let mut write = Write::new(&mut catalog);
+    write.put(Policy { id: id(200), name: "own".into(), ..Policy::default() }, None);
+    write.put(method, None);
+    write.put(rule, None);
+    write.delete(RecordKey::AclPolicies(id(200)));
+    write.delete_auth_method(&"people".into(), false);
+
+    let federation: &Federation = catalog.federation().unwrap();
+    assert_eq!(federation.deletions.len(), 3);
+    assert_eq!(msgpack::decode::<Federation>(&msgpack::encode(federation).unwrap()).unwrap(), *federation);
 }

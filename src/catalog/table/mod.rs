@@ -161,7 +161,7 @@ pub struct Declaration {
     pub version: u32,
     readers: &'static [Reader],
     is_replicated: bool,
-    is_from_primary: bool,
+    pub(crate) is_from_primary: bool,
     pub len: fn(&Catalog) -> usize,
     pub records: fn(&Catalog) -> Box<dyn Iterator<Item = AnyRecord> + Send + '_>,
     /// Gives a catalog the records of another one.
@@ -283,6 +283,7 @@ impl Write<'_> {
 
     /// Deletes a record. The answer is [`Answer::NotDone`] if it does not exist.
     pub(super) fn delete(&mut self, key: RecordKey) -> Answer {
+        self.remember_deletion(&key);
         if !with_type!(RecordKey, &key, key => R::stored_mut(self.catalog).remove(key)) {
             return Answer::NotDone;
         }

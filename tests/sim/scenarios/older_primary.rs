@@ -11,7 +11,7 @@ use super::{
     stranded::{restore_in_place, save},
 };
 use crate::{
-    simulator::links::links,
+    simulator::{links::links, seed},
     site::{Site, sleep, watch_name},
     support::{Finished, Folder, copy_folder},
 };
@@ -19,6 +19,7 @@ use crate::{
 scenarios![
     secondary_keeps_its_newer_data_until_an_operator_confirms,
     waiting_secondary_can_take_the_role_with_its_newer_data,
+    restored_primary_lists_exactly_the_writes_since_its_restore: 0..2,
     secondary_does_not_wait_if_it_would_lose_nothing,
     secondary_waits_for_an_older_disk_whose_index_has_overtaken_its_copy,
     restore_into_a_running_primary_reaches_all_datacenters,
@@ -122,6 +123,43 @@ fn waiting_secondary_can_take_the_role_with_its_newer_data() {
     wait_for_primary(&[&changed.oak, &changed.far], "dc2");
     confirm(&changed.oak);
     changed.assert_settled(false);
+}
+
+/// The restored server repeats indexes that `dc2` has copied, and lacks a token that it has never deleted.
+/// With an odd seed, its backup is from an earlier leadership than that copy.
+fn restored_primary_lists_exactly_the_writes_since_its_restore() {
+    let [mut oak, far] = regions();
+    oak.run(&["acl", "policy", "create", "-name=tightened"]).success();
+    oak.run(&["intention", "create", "web", "mail"]).success();
+    let revoked = Token::create(&oak, "revoked");
+    let backups = Folder::new();
+    let snapshot = save(&oak, &oak.token("admin"), &backups);
+    if seed() % 2 == 1 {
+        oak.restart();
+        assert_united(&[&oak, &far]);
+    }
+    for number in 0..100 {
+        oak.run(&["kv", "put", "filler", &number.to_string()]).success();
+    }
+    Token::create(&oak, "newer").wait_until_stored(&far, true);
+
+    let oak = restore_in_place(oak, &snapshot, &far.token("admin"));
+    wait_for_code(&far, WAITS);
+    oak.run(&["acl", "policy", "update", "-name=tightened", r#"-rules=operator = "deny""#]).success();
+    oak.run(&["intention", "create", "-deny", "web", "db"]).success();
+    oak.run(&["config", "delete", "-kind=service-intentions", "-name=mail"]).success();
+    revoked.revoke(&oak);
+    move_role(&far, &["-force", "dc2"]);
+    wait_for_code(&oak, "writes_lost");
+    let shown = oak.run(&["operator", "primary", "show"]).success();
+    let expected = [
+        "primary role: 4\n",
+        "changed the policy",
+        "created the config entry service-intentions/db",
+        "deleted the config entry service-intentions/mail",
+        &format!("deleted the token {}", revoked.accessor),
+    ];
+    assert!(expected.iter().all(|text| shown.contains(text)), "{shown}");
 }
 
 /// The backup has a lower index than the copy in `dc2`, but the same global data, apart from the hosts of `dc2`.
