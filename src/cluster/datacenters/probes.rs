@@ -73,11 +73,9 @@ async fn update_contact(datacenters: &Datacenters, name: &Text, is_primary: bool
     let mut result = Err(ProbeError::NoServers);
     if let Ok(datacenter) = datacenters.find(name) {
         let has_failed = datacenter.has_failed_request();
-        result = if datacenter.is_alive() && !is_primary && !has_failed {
-            Ok(())
-        } else {
-            probe(&datacenter).await
-        };
+        // The role can leave a lost datacenter before gossip notices the loss.
+        let is_in_doubt = has_failed || !datacenter.is_alive() || datacenters.outage(name).is_some();
+        result = if is_primary || is_in_doubt { probe(&datacenter).await } else { Ok(()) };
         let responds = matches!(result, Ok(()) | Err(ProbeError::NoLeader));
         datacenters.set_responding(&datacenter, responds);
         if has_failed && responds {

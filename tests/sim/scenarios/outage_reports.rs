@@ -3,7 +3,10 @@
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 use serde_json::Value;
 
-use super::lost_datacenters::second_datacenter;
+use super::{
+    lost_datacenters::second_datacenter,
+    regions::{copy_admin_token, move_role, wait_for_code},
+};
 use crate::{
     simulator::links::links,
     site::{Site, servers, sleep},
@@ -12,6 +15,7 @@ use crate::{
 
 scenarios![
     lost_primary_is_one_row_on_each_host_even_after_restarts,
+    lost_primary_stays_a_problem_after_a_forced_move,
     primary_without_a_leader_is_one_row,
     lost_primary_of_a_setup_by_hand_is_one_row_even_if_gossip_forgets_it,
     invited_datacenter_is_known_everywhere_until_it_is_removed,
@@ -154,6 +158,24 @@ fn lost_primary_is_one_row_on_each_host_even_after_restarts() {
     switch_on(&mut oak);
     watch_rows(&[&sites[3]], &[LOST, "catalog_lags"], 60);
     sites.iter().for_each(|site| site.wait_for_status(Finished::is_success));
+}
+
+/// Gossip still reaches the former primary datacenter, as it does in the first minute of a loss.
+fn lost_primary_stays_a_problem_after_a_forced_move() {
+    let oak = Site::joined("oak", &[]);
+    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    copy_admin_token(&oak, &far);
+    sleep(30);
+    links().blocked_ports.extend([&oak, &far].map(|server| (server.address.into(), 8300)));
+    wait_for_code(&far, LOST);
+    move_role(&far, &["-force", "dc2"]);
+    for _ in 0..30 {
+        let rows = rows(&far);
+        let is_reported =
+            |[code, text]: &[String; 2]| code == "datacenter_unreachable" && text.contains("dc1");
+        assert!(rows.iter().any(is_reported), "{rows:#?}");
+        sleep(1);
+    }
 }
 
 fn primary_without_a_leader_is_one_row() {
