@@ -10,10 +10,14 @@ use super::{
 };
 use crate::{
     site::{Site, sleep},
-    support::Process,
+    support::{Process, system::thread},
 };
 use lictor_admission::InvitationLine;
-use lictor_catalog::{HostAgent, Secret, msgpack};
+use lictor_catalog::{
+    AclRow, HostAgent, Secret,
+    federation::{DataVersion, GlobalData, PrimaryRole},
+    msgpack,
+};
 use lictor_io::net::tls::host_key_id;
 use lictor_rpc::{HostAction, HostResponse};
 
@@ -21,6 +25,7 @@ scenarios![
     only_servers_of_an_invited_datacenter_get_a_copy,
     rotation_requires_a_known_key,
     older_servers_take_no_part_in_the_link,
+    waiting_request_of_a_removed_datacenter_gets_no_copy,
 ];
 
 /// What a caller says about itself.
@@ -28,12 +33,20 @@ scenarios![
 struct Greeting {
     datacenter: String,
     id: Uuid,
+    role: PrimaryRole,
 }
 
 #[derive(Serialize)]
 struct Request {
     greeting: Greeting,
-    action: &'static str,
+    action: Action,
+}
+
+#[derive(Serialize)]
+enum Action {
+    Greet,
+    Fetch,
+    Follow { known: Option<DataVersion> },
 }
 
 #[derive(Deserialize)]
@@ -45,7 +58,9 @@ struct Response {
 #[derive(Debug, Deserialize)]
 enum Outcome {
     Refused(String),
+    Greeted(IgnoredAny),
     Copy(IgnoredAny),
+    Merged { version: DataVersion, data: Option<Box<GlobalData>> },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -61,8 +76,12 @@ struct Head {
 
 /// Asks for a whole copy. With `original`, the sender says that it forwards the call of that host.
 fn fetch(sender: &Site, server: &Site, greeting: &Greeting, original: Option<&Site>) -> Option<Response> {
+    send(sender, server, &Request { greeting: greeting.clone(), action: Action::Fetch }, original)
+}
+
+fn send(sender: &Site, server: &Site, request: &Request, original: Option<&Site>) -> Option<Response> {
     let head = Head { forwarded_key: original.map(|host| host_key_id(&Key::of(host).public())) };
-    let body = msgpack::encode(&Request { greeting: greeting.clone(), action: "Fetch" }).unwrap().into();
+    let body = msgpack::encode(request).unwrap().into();
     let reply =
         call(sender, server, "/lictor.agents.v1/Link", &msgpack::encode(&Part { head, body }).unwrap())?;
     Some(msgpack::decode(&msgpack::decode::<Part>(&reply).unwrap().body).unwrap())
@@ -119,7 +138,10 @@ fn rotation_requires_a_known_key() {
 fn older_servers_take_no_part_in_the_link() {
     let oak = Site::joined("oak", &[]);
     let mut far = Site::unlinked("far", &oak);
-    assert_refused(fetch(&oak, &far, &greeting_of(&oak), None), "all with lictor 0.4.0");
+    for action in [Action::Greet, Action::Fetch] {
+        let request = Request { greeting: greeting_of(&oak), action };
+        assert_refused(send(&oak, &far, &request, None), "all with lictor 0.4.0");
+    }
 
     far.command_version = None;
     far.restart();
@@ -134,4 +156,31 @@ fn older_servers_take_no_part_in_the_link() {
     assert!(
         matches!(ask(oak.address, join), Ok(HostResponse::Refused(text)) if text.contains("expected 0.4.0"))
     );
+}
+
+/// The request has come through another server, so the removal does not close its connection.
+fn waiting_request_of_a_removed_datacenter_gets_no_copy() {
+    let [oak, far] = regions();
+    let greeting = greeting_of(&far);
+    let follow = |known| {
+        let request = Request { greeting: greeting.clone(), action: Action::Follow { known } };
+        send(&oak, &oak, &request, Some(&far))
+    };
+    let is_removal = |row: &AclRow| matches!(row, AclRow::Token(token) if token.host.as_ref().is_some_and(|host| host.is_removed));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut response = follow(None);
+            while let Some(Response { outcome: Outcome::Merged { version, data }, .. }) = response {
+                assert!(
+                    !data.is_some_and(|data| data.acls.rows.iter().any(is_removal)),
+                    "a copy after the removal"
+                );
+                response = follow(Some(version));
+            }
+            assert_refused(response, "has removed the datacenter dc2");
+        });
+        sleep(1);
+        let (status, text) = oak.request(&oak.token("admin"), "DELETE", "/v1/acl/host/dc2/far?force", "");
+        assert_eq!(status, 200, "{text}");
+    });
 }

@@ -4,9 +4,9 @@ use std::fs;
 
 use super::{
     regions::{
-        Token, WEB_IN_DC1, WEB_IN_DC2, accepts_host, allows_web, assert_united, confirm, copy_admin_token,
-        eventually, isolate, move_role, problem, regions, wait_for_code, wait_for_name, wait_for_output,
-        wait_for_primary,
+        Token, WEB_IN_DC1, WEB_IN_DC2, accepts_host, allows_web, assert_fails, assert_united, confirm,
+        copy_admin_token, eventually, isolate, move_role, problem, regions, try_move, wait_for_code,
+        wait_for_name, wait_for_output, wait_for_primary,
     },
     stranded::{restore_in_place, save},
 };
@@ -118,6 +118,7 @@ fn secondary_keeps_its_newer_data_until_an_operator_confirms() {
 fn waiting_secondary_can_take_the_role_with_its_newer_data() {
     let changed = Changed::start().replace_server();
     wait_for_code(&changed.far, WAITS);
+    assert_fails(&try_move(&changed.far, &["dc2"]), "dc2 has changes that the primary datacenter lacks");
     move_role(&changed.far, &["-force", "dc2"]);
     changed.watch_changes(20);
     wait_for_primary(&[&changed.oak, &changed.far], "dc2");

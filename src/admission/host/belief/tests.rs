@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::host::stored::Abandoned;
-use lictor_catalog::Rotation;
+use lictor_catalog::{Rotation, federation::PrimaryRole};
 
 fn has(line: &str, flag: &str) -> bool {
     line.split(' ').any(|word| word == flag)
@@ -25,6 +25,10 @@ fn secrets(line: &str) -> HostSecrets {
         authority: value(line, "authority", "a").into(),
         server_keys: ids(value(line, "lists", "ABC")),
         primary_id: ids(value(line, "primary-id", "")).pop_first(),
+        role: value(line, "epoch", "")
+            .parse()
+            .ok()
+            .map(|epoch| PrimaryRole { epoch, ..PrimaryRole::default() }),
         ..HostSecrets::default()
     }
 }
