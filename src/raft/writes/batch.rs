@@ -260,6 +260,7 @@ impl Writer {
             return;
         }
         let start = Instant::now();
+        let bytes = batch.iter().map(|proposal| proposal.bytes).sum();
         let (commands, callers): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|proposal| (proposal.command, proposal.reply)).unzip();
         let written = tokio::select! {
@@ -268,7 +269,9 @@ impl Writer {
         };
         match written {
             Some(Ok(written)) => {
-                self.raft.counters.commit.record_time(start.elapsed());
+                let time = start.elapsed();
+                lock(&self.raft.proposals.queue).entry_size.record(bytes, time);
+                self.raft.counters.commit.record_time(time);
                 self.raft.counters.entry_commands.record(callers.len() as u64);
                 for (caller, reply) in callers.into_iter().zip(written.data) {
                     send_reply(caller, Ok(reply));

@@ -4,6 +4,7 @@ pub(crate) mod batch;
 pub(crate) mod command_version;
 pub(crate) mod commit_delay;
 pub(crate) mod entry_cost;
+pub(crate) mod entry_size;
 pub(crate) mod failures;
 pub(crate) mod propose_error;
 pub(crate) mod queue;

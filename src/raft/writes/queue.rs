@@ -14,6 +14,7 @@ use std::{
 
 use tokio::{sync::oneshot, time::Instant};
 
+use super::entry_size::{EntrySize, FULL_BYTES, SMALL_BYTES};
 use crate::{ProposeError, encoded::command_bytes};
 use lictor_catalog::{Command, Op, Reply, SessionWrite, Text};
 use lictor_rpc::{Accessor, Actor};
@@ -26,6 +27,7 @@ pub struct Queue {
     /// Number of commands that have arrived.
     arrivals: u64,
     backlog: Option<Backlog>,
+    pub entry_size: EntrySize,
     is_closed: bool,
 }
 
@@ -37,7 +39,7 @@ pub struct Proposal {
     source: Source,
     accessor: Option<Accessor>,
     /// The size, but at most that of a full entry, so that the limits grow with `kv_max_value_size`.
-    bytes: usize,
+    pub bytes: usize,
     since: Instant,
     arrival: u64,
 }
@@ -84,10 +86,6 @@ const HOST_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum number of commands of one share in a log entry. Further ones wait for the next entry.
 const BATCH_MAX: usize = 512;
-/// Size from which a share adds no more commands to a log entry, because entries are sent to other servers as a whole.
-const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Replaces [`BATCH_BYTES_MAX`] for the other commands in an entry with urgent ones.
-const MIXED_BYTES_MAX: usize = 256 << 10;
 
 /// Time after which a waiting command is dropped if its caller has gone.
 const ABANDONED_WAIT: Duration = Duration::from_secs(1);
@@ -112,7 +110,7 @@ impl Proposal {
             _ => Source::Unnamed,
         };
         let accessor = actor.and_then(|actor| actor.accessor);
-        let bytes = command_bytes(&command).min(BATCH_BYTES_MAX);
+        let bytes = command_bytes(&command).min(FULL_BYTES);
         Proposal { command, term, reply, source, accessor, bytes, since: now, arrival: 0 }
     }
 }
@@ -138,11 +136,11 @@ impl Queue {
         if is_due && let Some(share) = [&self.other, &self.urgent].into_iter().find(|share| share.lags(now)) {
             self.backlog = Some(Backlog { at: now, largest_writer: share.largest_writer() });
         }
-        let mut batch = self.urgent.take(BATCH_BYTES_MAX, now);
+        let mut batch = self.urgent.take(FULL_BYTES, now);
         if batch.is_empty() {
-            return self.other.take(BATCH_BYTES_MAX, now);
+            return self.other.take(self.entry_size.bytes_max(), now);
         }
-        batch.extend(self.other.take(MIXED_BYTES_MAX, now));
+        batch.extend(self.other.take(SMALL_BYTES, now));
         batch.sort_by_key(|proposal| proposal.arrival);
         batch
     }
@@ -209,13 +207,13 @@ impl Share {
 
     /// Returns whether there is a backlog. A few commands that wait for a slow disk are none.
     fn lags(&self, now: Instant) -> bool {
-        let fills_entry = self.waiting.len() >= BATCH_MAX || self.bytes >= BATCH_BYTES_MAX;
+        let fills_entry = self.waiting.len() >= BATCH_MAX || self.bytes >= FULL_BYTES;
         fills_entry && self.waiting.front().is_some_and(|first| now >= first.since + BACKLOG_WAIT)
     }
 
     /// Returns the host that needs the most space in entries, if that is over a tenth. The token is that of its largest command.
     fn largest_writer(&self) -> Option<Actor> {
-        let weight = |usage: &Usage| usage.bytes.max(usage.commands * (BATCH_BYTES_MAX / BATCH_MAX));
+        let weight = |usage: &Usage| usage.bytes.max(usage.commands * (FULL_BYTES / BATCH_MAX));
         let total: usize = self.by_source.values().map(weight).sum();
         let (source, usage) = self.by_source.iter().max_by_key(|(_, usage)| weight(usage))?;
         let (Source::Agent(host) | Source::Programs(host)) = source else { return None };

@@ -20,6 +20,7 @@ use crate::{
 
 scenarios![
     health_overtakes_large_keys_and_status_names_their_writer,
+    health_waits_only_for_small_entries_if_bytes_are_slow,
     burst_of_large_writes_waits_instead_of_failing,
     stalled_uploads_do_not_block_large_writes,
     waiting_write_is_dropped_once_its_caller_has_gone,
@@ -104,6 +105,27 @@ fn health_overtakes_large_keys_and_status_names_their_writer() {
         }
     });
     fir.wait_for_status(Finished::is_success);
+}
+
+/// Each key takes 450 ms. A change may wait for two keys, and a full entry has three.
+fn health_waits_only_for_small_entries_if_bytes_are_slow() {
+    let [oak, ash] = server_and_client();
+    let admin = oak.token("admin");
+    ash.define(&json!({"name": "job", "check": {"ttl": "1h", "status": "passing"}}));
+    oak.wait_for_name("job.service.consul.", &[&ash]);
+    set_syncs(&oak, Syncs::TakePerMegabyte(1000));
+
+    while_writing(&[(&oak, 6)], &admin, LARGE_BYTES, || {
+        let mut delays = Vec::new();
+        for (verb, hosts) in [("fail", &[][..]), ("pass", &[&ash]), ("fail", &[])] {
+            sleep(3);
+            let start = now();
+            assert_eq!(ash.request(&admin, "PUT", &format!("/v1/agent/check/{verb}/service:job"), "").0, 200);
+            oak.wait_for_name("job.service.consul.", hosts);
+            delays.push(now() - start);
+        }
+        assert!(delays.iter().all(|millis| *millis < 3 * 450), "{delays:?}");
+    });
 }
 
 /// The burst is larger than the limit of a host in the queue, and than that of the server for forwarded bodies.

@@ -25,6 +25,8 @@ pub enum Syncs {
     Work,
     /// Each one takes this many milliseconds.
     Take(u64),
+    /// Each one takes this many milliseconds for a megabyte.
+    TakePerMegabyte(u64),
     /// They return once the disk has another state.
     Hang,
     Fail,
@@ -91,7 +93,7 @@ impl Disk {
     }
 
     pub(super) fn has_slow_syncs(&self) -> bool {
-        matches!(self.syncs(), Syncs::Take(_) | Syncs::Hang)
+        matches!(self.syncs(), Syncs::Take(_) | Syncs::TakePerMegabyte(_) | Syncs::Hang)
     }
 
     pub(super) fn wake_syncs(&self) {
@@ -144,7 +146,8 @@ impl Disk {
     }
 
     pub(super) fn sync(&self, file: &File, program: &Program) -> io::Result<()> {
-        self.wait_for_sync(program)?;
+        let inode = file.metadata()?.ino();
+        self.wait_for_sync(self.unsynced_bytes(inode), program)?;
         let mut state = self.0.lock().unwrap();
         match &mut state.syncs {
             Syncs::Fail => return Err(io::Error::from_raw_os_error(nix::libc::EIO)),
@@ -157,20 +160,26 @@ impl Disk {
                 return Err(io::Error::other("the power has failed"));
             }
             Syncs::LosePowerAfter(count) => *count -= 1,
-            Syncs::Work | Syncs::Take(_) | Syncs::Hang => {}
+            Syncs::Work | Syncs::Take(_) | Syncs::TakePerMegabyte(_) | Syncs::Hang => {}
         }
-        let inode = file.metadata()?.ino();
         state.unsynced.retain(|unsynced| unsynced.inode != inode);
         Ok(())
     }
 
+    fn unsynced_bytes(&self, inode: u64) -> u64 {
+        let state = self.0.lock().unwrap();
+        let files = state.unsynced.iter().filter(|unsynced| unsynced.inode == inode);
+        files.flat_map(|unsynced| &unsynced.writes).map(|write| write.range.end - write.range.start).sum()
+    }
+
     /// Waits while a sync takes its time. A sync in an async task cannot wait, because that would stop all agents.
-    fn wait_for_sync(&self, program: &Program) -> io::Result<()> {
+    fn wait_for_sync(&self, bytes: u64, program: &Program) -> io::Result<()> {
         let start = now();
         loop {
             program.living_disk()?;
             let end = match self.syncs() {
                 Syncs::Take(millis) => start + millis,
+                Syncs::TakePerMegabyte(millis) => start + millis * bytes / 1_000_000,
                 Syncs::Hang => u64::MAX,
                 _ => start,
             };

@@ -1,0 +1,71 @@
+//! Chooses how many bytes of keys and other bulk writes go into a log entry. This file does no I/O.
+//!
+//! A change of health waits for the entry before it. If the servers lack CPU time or bandwidth, small entries shorten that wait and
+//! cost little throughput. If syncs or round trips are slow, they take as long as full ones, and would only lengthen the queue.
+
+use std::time::Duration;
+
+/// Size from which a share adds no more commands to a log entry, because entries are sent to other servers as a whole.
+pub const FULL_BYTES: usize = 1 << 20;
+/// Replaces [`FULL_BYTES`] for the other commands if urgent ones must not wait for them.
+pub const SMALL_BYTES: usize = 256 << 10;
+
+/// Time for a full entry from which small ones are tried.
+const SLOW_ENTRY: Duration = Duration::from_millis(250);
+
+/// The times that entries have needed for their commit.
+#[derive(Default)]
+pub struct EntrySize {
+    /// That of the last full entry, or zero if the servers have become fast since.
+    full: Duration,
+    /// Those of the last entries. Only the shortest one counts, because any entry can be delayed.
+    recent: [Duration; 3],
+}
+
+impl EntrySize {
+    pub fn bytes_max(&self) -> usize {
+        let has_faster_entry = self.recent.iter().any(|time| *time < self.full / 2);
+        if self.full >= SLOW_ENTRY && has_faster_entry { SMALL_BYTES } else { FULL_BYTES }
+    }
+
+    pub fn record(&mut self, bytes: usize, time: Duration) {
+        self.recent.rotate_right(1);
+        self.recent[0] = time;
+        if bytes >= FULL_BYTES {
+            self.full = time;
+        } else if bytes >= SMALL_BYTES && time.mul_f64(FULL_BYTES as f64 / SMALL_BYTES as f64) < SLOW_ENTRY {
+            self.full = Duration::ZERO;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_are_small_only_while_that_makes_slow_ones_faster() {
+        // Each step has the time of a full entry and of a small one, in milliseconds, and the sizes that are chosen.
+        let steps = [
+            (100, 25, "FFFF"),
+            // The servers lack CPU time.
+            (900, 300, "Fsssss"),
+            // Two entries are delayed.
+            (900, 700, "ss"),
+            (900, 300, "sss"),
+            (100, 25, "sFFF"),
+            // The disks become slow.
+            (400, 400, "FssFFFFFF"),
+        ];
+        let mut size = EntrySize::default();
+        for (full, small, expected) in steps {
+            let next = |_| {
+                let bytes = size.bytes_max();
+                let is_full = bytes == FULL_BYTES;
+                size.record(bytes, Duration::from_millis(if is_full { full } else { small }));
+                if is_full { 'F' } else { 's' }
+            };
+            assert_eq!(String::from_iter((0..expected.len()).map(next)), expected, "{full} and {small} ms");
+        }
+    }
+}
