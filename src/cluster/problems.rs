@@ -297,8 +297,9 @@ fn own_lag(cluster: &Cluster) -> Option<Problem> {
 fn lags_of_other_datacenters(cluster: &Cluster) -> impl Iterator<Item = Problem> {
     cluster.datacenters.by_distance().into_iter().filter_map(|datacenter| {
         let state = *datacenter.replica()?.state().borrow();
-        let age = state.age().filter(|age| *age > REPLICA_AGE_MAX && !state.is_unusable)?;
-        Some(lag(cluster, &format!("{OTHER_REPLICA_PREFIX}{}", datacenter.name()), age))
+        let age = state.lacks_failures_since.or(state.confirmed)?.elapsed();
+        let lags = age > REPLICA_AGE_MAX && !state.is_unusable;
+        lags.then(|| lag(cluster, &format!("{OTHER_REPLICA_PREFIX}{}", datacenter.name()), age))
     })
 }
 

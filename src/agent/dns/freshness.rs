@@ -67,7 +67,7 @@ pub async fn follow_replica(
         let (now, replica) = (Instant::now(), *state.borrow_and_update());
         let (catalog_state, until) = replica_state(&replica, &settings.load(), now);
         // After an outage, the replica counts as current only once the new leader has written which hosts failed.
-        let is_early = replica.lacks_failures && catalog_state == CatalogState::Current;
+        let is_early = replica.lacks_failures_since.is_some() && catalog_state == CatalogState::Current;
         if freshness.of_catalog() != catalog_state && !is_early {
             freshness.set(catalog_state);
         }

@@ -135,9 +135,9 @@ pub struct ReplicaState {
     pub bytes: u64,
     /// Interval at which the replica is confirmed. `None` if the server has an older version, which does not say it.
     pub report_interval: Option<Duration>,
-    /// Whether this is the replica of another datacenter, whose new leader has yet to write that hosts have failed.
+    /// Set in the replica of another datacenter while its new leader has yet to write that hosts have failed.
     #[doc(hidden)]
-    pub lacks_failures: bool,
+    pub lacks_failures_since: Option<Instant>,
 }
 
 impl ReplicaState {
@@ -215,7 +215,7 @@ impl Replica {
             is_filtered: !scope.services.is_nil(),
             bytes: data.memory(),
             report_interval: None,
-            lacks_failures: false,
+            lacks_failures_since: None,
         };
         Replica(Arc::new(Shared {
             settings,

@@ -88,7 +88,7 @@ impl Source for Replica {
     }
 
     fn lacks_failures(&self) -> bool {
-        self.state().borrow().lacks_failures
+        self.state().borrow().lacks_failures_since.is_some()
     }
 
     fn generation(&self) -> u64 {

@@ -265,8 +265,11 @@ fn other_datacenter_stays_stale_until_the_new_leader_has_written_failures() {
         let dead = world.hosts[all[0]].address;
         for _ in 0..40 {
             for at in &asked {
+                let problems = world.api(*at).get("/v1/operator/problems").unwrap().to_string();
                 let answer = world.api(*at).resolve("web.service.dc2.consul.").unwrap();
-                assert!(answer.is_stale || !answer.addresses.contains(&dead), "host {at}: {answer:?}");
+                let is_admitted =
+                    answer.is_stale && problems.contains("the replica of the datacenter dc2 lags");
+                assert!(is_admitted || !answer.addresses.contains(&dead), "host {at}: {answer:?} {problems}");
             }
             sleep(1);
         }

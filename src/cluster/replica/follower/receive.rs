@@ -127,6 +127,7 @@ impl Replica {
             let memory = self.data().memory();
             let is_replaced = self.generation() != generation;
             self.0.state.send_modify(|state| {
+                let complete_at = state.lacks_failures_since.or(state.confirmed).unwrap_or(since);
                 *state = ReplicaState {
                     server: Some(server),
                     confirmed: if is_replaced { confirmed } else { confirmed.max(state.confirmed) },
@@ -134,7 +135,7 @@ impl Replica {
                     is_filtered,
                     bytes: memory,
                     report_interval,
-                    lacks_failures,
+                    lacks_failures_since: lacks_failures.then_some(complete_at),
                 }
             });
             if is_lagging {
