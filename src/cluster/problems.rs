@@ -25,7 +25,7 @@ use lictor_io::{
 use lictor_rpc::{Problem, ProblemReport};
 
 pub use super::{
-    datacenters::problems::{COPY_CODES, LOST_PRIMARY_PREFIX},
+    datacenters::problems::{LOST_PRIMARY_PREFIX, follows_from_lost_primary},
     server::reports::FURTHER,
 };
 
@@ -222,11 +222,18 @@ fn add_reported(cluster: &Cluster, problems: &mut Vec<Problem>) {
     }
 }
 
+/// Returns the shared problems of this agent. A server adds those that other agents have reported.
+pub(crate) fn shared_and_reported(cluster: &Cluster) -> Vec<Problem> {
+    let mut problems = shared(cluster);
+    add_reported(cluster, &mut problems);
+    problems
+}
+
 /// Returns the problems because of which a response for the catalog may be wrong. `service` is that of the name, if it
 /// has one, and `copied` are the nodes of its copied instances. A server also knows the problems of other agents.
 pub fn affecting(cluster: &Cluster, service: &str, copied: &[&str]) -> Vec<Problem> {
-    let (node, mut problems) = (&cluster.identity.node_name, shared(cluster));
-    add_reported(cluster, &mut problems);
+    let node = &cluster.identity.node_name;
+    let mut problems = shared_and_reported(cluster);
     problems.retain(|problem| match Kind::named(&problem.kind) {
         Some(Kind::RegistrationBlocked) => {
             !service.is_empty() && problem.service.eq_ignore_ascii_case(service)

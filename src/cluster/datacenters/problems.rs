@@ -4,7 +4,7 @@ use chrono::{DateTime, Utc};
 use tokio::time::Instant;
 
 use super::outages::Outage;
-use crate::{pki::CertificateInfo, state::Cluster};
+use crate::{pki::CertificateInfo, problems::shared_and_reported, state::Cluster};
 use lictor_catalog::{Catalog, Subscribe, Text};
 use lictor_io::{mutex::lock, problems::Code};
 use lictor_rpc::Problem;
@@ -12,9 +12,39 @@ use lictor_rpc::Problem;
 /// The start of the text of [`Code::PrimaryUnreachable`]. The name of the datacenter and a space follow.
 pub const LOST_PRIMARY_PREFIX: &str = "the primary datacenter ";
 
-/// The work of a leader that always fails without the primary datacenter.
-pub const COPY_CODES: [Code; 4] =
-    [Code::AclsNotCopied, Code::ConfigEntriesNotCopied, Code::MeshRootsNotCopied, Code::MeshNotJoined];
+/// The problems that a lost primary datacenter always explains.
+const CONSEQUENCES: [Code; 6] = [
+    Code::AclsNotCopied,
+    Code::ConfigEntriesNotCopied,
+    Code::MeshCaNotRenewed,
+    Code::MeshNotJoined,
+    Code::MeshRootsNotCopied,
+    Code::WanNotJoined,
+];
+
+/// The problems that it explains if their text names it.
+const WITH_OTHER_CAUSES: [Code; 11] = [
+    Code::AgentCertificateNotRenewed,
+    Code::CatalogLags,
+    Code::DatacenterNotInGossip,
+    Code::DatacenterUnreachable,
+    Code::EphemeralHostsNotRemoved,
+    Code::HttpsCertificateNotRenewed,
+    Code::MeshDataOutdated,
+    Code::ReplicaNotReceived,
+    Code::SecretsNotFetched,
+    Code::SecretsNotReplaced,
+    Code::PrimaryUnreachable,
+];
+
+/// Returns whether the loss of the datacenter `primary` explains a problem. The text decides which datacenter a problem
+/// concerns, because agents of all versions send nothing else.
+pub fn follows_from_lost_primary(code: &str, text: &str, primary: &str) -> bool {
+    let is_among = |codes: &[Code]| codes.iter().any(|known| known.row().name == code);
+    let words = Vec::from_iter(text.split([' ', ':', ';', ',', '(', ')']));
+    let names_primary = words.windows(2).any(|pair| pair == ["datacenter", primary]);
+    is_among(&CONSEQUENCES) || is_among(&WITH_OTHER_CAUSES) && names_primary
+}
 
 /// Returns the lost datacenters that only the leader reports, so that each is listed once.
 pub(crate) fn of_leader(cluster: &Cluster) -> Vec<Problem> {
@@ -61,10 +91,11 @@ fn lost_primary(cluster: &Cluster, catalog: &Catalog, primary: &str) -> Option<P
     Some(Problem::with_text(Code::PrimaryUnreachable, &Text::default(), text))
 }
 
-/// Returns whether a copy that has failed during an outage still waits for its next attempt.
+/// Returns whether work that has failed on any agent during an outage still waits for its next attempt.
 fn is_catching_up(cluster: &Cluster, primary: &str) -> bool {
     let has_returned = lock(&cluster.datacenters.outages).has_just_returned(primary, Instant::now());
-    has_returned && cluster.supervisor.failures().iter().any(|failure| COPY_CODES.contains(&failure.code))
+    let is_consequence = |problem: &Problem| follows_from_lost_primary(&problem.code, &problem.text, primary);
+    has_returned && shared_and_reported(cluster).iter().any(is_consequence)
 }
 
 /// Returns what does not work without the primary datacenter.
