@@ -1,7 +1,7 @@
 //! Tests on each server whether other datacenters respond. It probes the primary datacenter, and those for which gossip
 //! or a request has failed. Gossip can be wrong, because it also spreads the reports of servers that have no route there.
 
-use std::{fs, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
@@ -45,7 +45,7 @@ pub async fn probe_datacenters(cluster: Arc<Cluster>) {
         join_all(names.iter().map(|name| update_contact(datacenters, name, *name == primary))).await;
 
         let starts = lock(&datacenters.outages).starts(Instant::now());
-        let result = if starts == saved { Ok(()) } else { save(path.clone(), &starts).await };
+        let result = if starts == saved { Ok(()) } else { save(path.clone(), starts.clone()).await };
         saves.report(&result);
         if result.is_ok() {
             saved = starts;
@@ -109,12 +109,12 @@ async fn probe(datacenter: &Datacenter) -> Result<(), ProbeError> {
 /// Returns `None` if the file is missing or malformed. Outages then begin with the start of the agent.
 async fn load(path: Option<PathBuf>) -> Option<Starts> {
     let path = path?;
-    let text = spawn_blocking(move || fs::read(path)).await.ok()?.ok()?;
-    serde_json::from_slice(&text).ok()
+    spawn_blocking(move || atomic_file::read_json(&path)).await.ok()?.ok()?
 }
 
-async fn save(path: Option<PathBuf>, starts: &Starts) -> Result<(), String> {
+async fn save(path: Option<PathBuf>, starts: Starts) -> Result<(), String> {
     let Some(path) = path else { return Ok(()) };
-    let text = serde_json::to_vec(starts).map_err(|error| error.to_string())?;
-    spawn_blocking(move || atomic_file::write(&path, &text)).await.map_err(|error| error.to_string())?
+    spawn_blocking(move || atomic_file::write_json(&path, &starts))
+        .await
+        .map_err(|error| error.to_string())?
 }
