@@ -1,5 +1,7 @@
 //! Who may use the link between datacenters. A copy has all tokens and the key of the agents' CA.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use uuid::Uuid;
@@ -14,8 +16,8 @@ use crate::{
 };
 use lictor_admission::InvitationLine;
 use lictor_catalog::{
-    AclRow, HostAgent, Secret,
-    federation::{DataVersion, GlobalData, PrimaryRole},
+    AclRow, HostAgent, Secret, Token,
+    federation::{DataVersion, GlobalData, OutboxRow, PrimaryRole},
     msgpack,
 };
 use lictor_io::net::tls::host_key_id;
@@ -26,6 +28,7 @@ scenarios![
     rotation_requires_a_known_key,
     older_servers_take_no_part_in_the_link,
     waiting_request_of_a_removed_datacenter_gets_no_copy,
+    datacenter_removes_only_its_own_hosts,
 ];
 
 /// What a caller says about itself.
@@ -46,7 +49,14 @@ struct Request {
 enum Action {
     Greet,
     Fetch,
-    Follow { known: Option<DataVersion> },
+    Follow { known: Option<DataVersion>, changes: Changes },
+}
+
+#[derive(Default, Serialize)]
+struct Changes {
+    datacenter: String,
+    rows: Vec<OutboxRow>,
+    tokens: Vec<(OutboxRow, Token)>,
 }
 
 #[derive(Deserialize)]
@@ -163,7 +173,10 @@ fn waiting_request_of_a_removed_datacenter_gets_no_copy() {
     let [oak, far] = regions();
     let greeting = greeting_of(&far);
     let follow = |known| {
-        let request = Request { greeting: greeting.clone(), action: Action::Follow { known } };
+        let request = Request {
+            greeting: greeting.clone(),
+            action: Action::Follow { known, changes: Changes::default() },
+        };
         send(&oak, &oak, &request, Some(&far))
     };
     let is_removal = |row: &AclRow| matches!(row, AclRow::Token(token) if token.host.as_ref().is_some_and(|host| host.is_removed));
@@ -183,4 +196,31 @@ fn waiting_request_of_a_removed_datacenter_gets_no_copy() {
         let (status, text) = oak.request(&oak.token("admin"), "DELETE", "/v1/acl/host/dc2/far?force", "");
         assert_eq!(status, 200, "{text}");
     });
+}
+
+/// The changes name the host's own datacenter, whoever sends them.
+fn datacenter_removes_only_its_own_hosts() {
+    let [oak, far, third] = regions();
+    let _ash = Site::joined("ash", &[&third.invite(&[])]);
+    sleep(10);
+    let token_after = |sender: &Site, changes| {
+        let request =
+            Request { greeting: greeting_of(sender), action: Action::Follow { known: None, changes } };
+        let outcome = send(sender, &oak, &request, None).unwrap().outcome;
+        let Outcome::Merged { data: Some(data), .. } = outcome else { panic!("{outcome:?}") };
+        let of_ash = |row: &AclRow| match row {
+            AclRow::Token(token) => (&*token.host.as_ref()?.node == "ash").then(|| Token::clone(token)),
+            _ => None,
+        };
+        data.acls.rows.iter().find_map(of_ash).unwrap()
+    };
+
+    let mut removal = token_after(&far, Changes::default());
+    Arc::make_mut(removal.host.as_mut().unwrap()).is_removed = true;
+    let row = OutboxRow { id: removal.accessor, ..OutboxRow::default() };
+    for (sender, is_removed) in [(&far, false), (&third, true)] {
+        let tokens = vec![(row.clone(), removal.clone())];
+        let changes = Changes { datacenter: "dc3".into(), rows: vec![row.clone()], tokens };
+        assert_eq!(token_after(sender, changes).host.unwrap().is_removed, is_removed, "{}", sender.name);
+    }
 }
