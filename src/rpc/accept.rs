@@ -100,6 +100,10 @@ impl Acceptor {
                 drop(timeout_at(deadline, send_alert(stream, LATER)).await);
                 return None;
             }
+            // After a pause of this server, most waiting clients have given up. Their handshakes would delay its election.
+            if stream.has_peer_closed() {
+                return None;
+            }
             self.counters.handshakes.add(1);
             // Boxed, so that connections without TLS need no memory for a handshake.
             return Box::pin(self.accept_tls(stream, from, deadline)).await;
@@ -210,5 +214,33 @@ fn describe(tls: &AgentTls, error: &io::Error) -> String {
             format!("the client rejects the certificate of this server: {missing}")
         }
         _ => explain(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn client_that_has_given_up_gets_no_handshake() {
+        for (has_given_up, handshakes) in [(true, 0), (false, 1)] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (stream, from) = listener.accept().await.unwrap();
+            client.write_u8(TLS_HANDSHAKE).await.unwrap();
+            if has_given_up {
+                client.shutdown().await.unwrap();
+            }
+
+            let acceptor = Acceptor::default();
+            let deadline = Instant::now() + Duration::from_secs(30);
+            let read_and_close = async move { client.readable().await };
+            drop(tokio::join!(acceptor.accept(stream.into(), from.ip(), false, deadline), read_and_close));
+            assert_eq!(acceptor.counters.handshakes.get(), handshakes);
+        }
     }
 }

@@ -10,9 +10,10 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready},
     net::{TcpSocket, TcpStream},
 };
 
@@ -64,6 +65,19 @@ impl Stream {
         poll_fn(|cx| of_either!(&self.0, stream => stream.poll_peek(cx, &mut buffer))).await
     }
 
+    /// Returns whether the other end is known to send nothing more. What it has sent may still be unread.
+    #[doc(hidden)]
+    pub fn has_peer_closed(&self) -> bool {
+        match &self.0 {
+            Kind::System(stream) => {
+                let readiness = stream.ready(Interest::READABLE).now_or_never();
+                readiness.is_some_and(|result| result.is_ok_and(Ready::is_read_closed))
+            }
+            #[cfg(feature = "sim")]
+            Kind::Simulated(stream) => stream.has_peer_closed(),
+        }
+    }
+
     /// Returns whether the connection is open and has nothing to read. Otherwise it may have consumed a byte.
     pub fn is_silent(&self) -> bool {
         match &self.0 {
@@ -71,7 +85,7 @@ impl Stream {
                 stream.try_read(&mut [0]).is_err_and(|it| it.kind() == io::ErrorKind::WouldBlock)
             }
             #[cfg(feature = "sim")]
-            Kind::Simulated(_) => futures_util::FutureExt::now_or_never(self.peek(&mut [0])).is_none(),
+            Kind::Simulated(_) => self.peek(&mut [0]).now_or_never().is_none(),
         }
     }
 

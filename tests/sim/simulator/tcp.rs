@@ -397,6 +397,10 @@ impl sim::Stream for Stream {
         self.poll_receive(cx, buffer, false)
     }
 
+    fn has_peer_closed(&self) -> bool {
+        self.lock().ends[self.side].has_received_end
+    }
+
     fn set_stall_limit(&self, limit: Duration) {
         self.lock().ends[self.side].stall_limit = Some(limit.as_millis() as u64);
     }
