@@ -14,7 +14,8 @@ use crate::{
 };
 
 scenarios![
-    lost_primary_is_one_row_on_each_host_even_after_restarts,
+    // With this seed, a follower hears of the returning primary datacenter later than its leader.
+    lost_primary_is_one_row_on_each_host_even_after_restarts: 2608664681..2608664682,
     lost_primary_stays_a_problem_after_a_forced_move,
     primary_without_a_leader_is_one_row,
     lost_primary_of_a_setup_by_hand_is_one_row_even_if_gossip_forgets_it,
