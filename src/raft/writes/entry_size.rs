@@ -12,13 +12,15 @@ pub const SMALL_BYTES: usize = 256 << 10;
 
 /// Time for a full entry from which small ones are tried.
 const SLOW_ENTRY: Duration = Duration::from_millis(250);
+/// Time for a small entry below which a full one would not be slow.
+const FAST_ENTRY: Duration = SLOW_ENTRY.checked_div((FULL_BYTES / SMALL_BYTES) as u32).unwrap();
 
 /// The times that entries have needed for their commit.
 #[derive(Default)]
 pub struct EntrySize {
     /// That of the last full entry, or zero if the servers have become fast since.
     full: Duration,
-    /// Those of the last entries. Only the shortest one counts, because any entry can be delayed.
+    /// Those of the last entries. A single one says little, because a CPU quota stops the servers at any moment.
     recent: [Duration; 3],
 }
 
@@ -33,7 +35,7 @@ impl EntrySize {
         self.recent[0] = time;
         if bytes >= FULL_BYTES {
             self.full = time;
-        } else if bytes >= SMALL_BYTES && time.mul_f64(FULL_BYTES as f64 / SMALL_BYTES as f64) < SLOW_ENTRY {
+        } else if self.recent.iter().all(|time| *time < FAST_ENTRY) {
             self.full = Duration::ZERO;
         }
     }
@@ -53,7 +55,10 @@ mod tests {
             // Two entries are delayed.
             (900, 700, "ss"),
             (900, 300, "sss"),
-            (100, 25, "sFFF"),
+            // Two entries fit into the quota.
+            (900, 10, "ss"),
+            (900, 300, "sss"),
+            (100, 25, "sssFFF"),
             // The disks become slow.
             (400, 400, "FssFFFFFF"),
         ];
