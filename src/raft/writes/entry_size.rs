@@ -12,14 +12,16 @@ pub const SMALL_BYTES: usize = 256 << 10;
 
 /// Time for a full entry from which small ones are tried.
 const SLOW_ENTRY: Duration = Duration::from_millis(250);
-/// Time for a small entry below which a full one would not be slow.
-const FAST_ENTRY: Duration = SLOW_ENTRY.checked_div((FULL_BYTES / SMALL_BYTES) as u32).unwrap();
+/// Number of smaller entries after which a full one is tried again, because the cause of its delay may have ended.
+const RETRY_AFTER: usize = 32;
 
 /// The times that entries have needed for their commit.
 #[derive(Default)]
 pub struct EntrySize {
-    /// That of the last full entry, or zero if the servers have become fast since.
+    /// That of the last full entry.
     full: Duration,
+    /// Number of smaller entries since then.
+    smaller: usize,
     /// Those of the last entries. A single one says little, because a CPU quota stops the servers at any moment.
     recent: [Duration; 3],
 }
@@ -27,7 +29,8 @@ pub struct EntrySize {
 impl EntrySize {
     pub fn bytes_max(&self) -> usize {
         let has_faster_entry = self.recent.iter().any(|time| *time < self.full / 2);
-        if self.full >= SLOW_ENTRY && has_faster_entry { SMALL_BYTES } else { FULL_BYTES }
+        let is_slow = self.full >= SLOW_ENTRY && self.smaller < RETRY_AFTER;
+        if is_slow && has_faster_entry { SMALL_BYTES } else { FULL_BYTES }
     }
 
     pub fn record(&mut self, bytes: usize, time: Duration) {
@@ -35,8 +38,9 @@ impl EntrySize {
         self.recent[0] = time;
         if bytes >= FULL_BYTES {
             self.full = time;
-        } else if self.recent.iter().all(|time| *time < FAST_ENTRY) {
-            self.full = Duration::ZERO;
+            self.smaller = 0;
+        } else {
+            self.smaller = self.smaller.saturating_add(1);
         }
     }
 }
@@ -57,10 +61,13 @@ mod tests {
             (900, 300, "sss"),
             // Two entries fit into the quota.
             (900, 10, "ss"),
-            (900, 300, "sss"),
-            (100, 25, "sssFFF"),
+            (900, 300, "ssssssssssssssssssssFsss"),
+            (100, 25, "sssssssssssssssssssssssssssssFFF"),
             // The disks become slow.
             (400, 400, "FssFFFFFF"),
+            // One sync hangs.
+            (2000, 2000, "F"),
+            (400, 400, "ssssssssssssssssssssssssssssssssFFFF"),
         ];
         let mut size = EntrySize::default();
         for (full, small, expected) in steps {
