@@ -128,7 +128,7 @@ pub fn own(cluster: &Cluster) -> Vec<Problem> {
         let text = format!("port {port} accepts other hosts without TLS, so they can change the catalog");
         problems.push(Problem::with_summary(Code::RpcWithoutTls, node, text));
     }
-    problems.extend(datacenters::problems::of_leader(cluster));
+    problems.extend(datacenters::problems::of_leader(cluster, || shared_and_reported(cluster)));
     problems.extend(own_lag(cluster));
     problems.extend(lags_of_other_datacenters(cluster));
     problems
@@ -223,7 +223,7 @@ fn add_reported(cluster: &Cluster, problems: &mut Vec<Problem>) {
 }
 
 /// Returns the shared problems of this agent. A server adds those that other agents have reported.
-pub(crate) fn shared_and_reported(cluster: &Cluster) -> Vec<Problem> {
+fn shared_and_reported(cluster: &Cluster) -> Vec<Problem> {
     let mut problems = shared(cluster);
     add_reported(cluster, &mut problems);
     problems

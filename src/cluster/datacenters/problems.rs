@@ -4,7 +4,7 @@ use chrono::{DateTime, Utc};
 use tokio::time::Instant;
 
 use super::outages::Outage;
-use crate::{pki::CertificateInfo, problems::shared_and_reported, state::Cluster};
+use crate::{pki::CertificateInfo, state::Cluster};
 use lictor_catalog::{Catalog, Subscribe, Text};
 use lictor_io::{mutex::lock, problems::Code};
 use lictor_rpc::Problem;
@@ -46,11 +46,12 @@ pub fn follows_from_lost_primary(code: &str, text: &str, primary: &str) -> bool 
     is_among(&CONSEQUENCES) || is_among(&WITH_OTHER_CAUSES) && names_primary
 }
 
-/// Returns the lost datacenters that only the leader reports, so that each is listed once.
-pub(crate) fn of_leader(cluster: &Cluster) -> Vec<Problem> {
+/// Returns the lost datacenters that only the leader reports, so that each is listed once. `of_agents` returns the
+/// problems that all agents share with it.
+pub(crate) fn of_leader(cluster: &Cluster, of_agents: impl Fn() -> Vec<Problem>) -> Vec<Problem> {
     let Some(raft) = cluster.raft().filter(|raft| raft.is_leader()) else { return Vec::new() };
     let primary = cluster.resolver.primary_datacenter();
-    let mut problems = Vec::from_iter(lost_primary(cluster, &raft.catalog(), &primary));
+    let mut problems = Vec::from_iter(lost_primary(cluster, &raft.catalog(), &primary, of_agents));
     let others = cluster.datacenters.invited_without_servers().into_iter().filter(|name| *name != primary);
     problems.extend(others.filter_map(|name| lost_secondary(cluster, &name)));
     problems
@@ -72,7 +73,12 @@ fn lost_secondary(cluster: &Cluster, name: &str) -> Option<Problem> {
     Some(Problem::with_summary(Code::DatacenterNotJoined, &Text::default(), summary))
 }
 
-fn lost_primary(cluster: &Cluster, catalog: &Catalog, primary: &str) -> Option<Problem> {
+fn lost_primary(
+    cluster: &Cluster,
+    catalog: &Catalog,
+    primary: &str,
+    of_agents: impl Fn() -> Vec<Problem>,
+) -> Option<Problem> {
     let state = match cluster.datacenters.outage(primary) {
         Some(Outage { since, cause }) => {
             let effects = effects(cluster, catalog).join(", ");
@@ -82,7 +88,7 @@ fn lost_primary(cluster: &Cluster, catalog: &Catalog, primary: &str) -> Option<P
                 remedy(cluster, catalog)
             )
         }
-        None if is_catching_up(cluster, primary) => {
+        None if is_catching_up(cluster, primary, of_agents) => {
             "responds again, but its changes have not arrived yet; wait a minute".into()
         }
         None => return None,
@@ -92,10 +98,10 @@ fn lost_primary(cluster: &Cluster, catalog: &Catalog, primary: &str) -> Option<P
 }
 
 /// Returns whether work that has failed on any agent during an outage still waits for its next attempt.
-fn is_catching_up(cluster: &Cluster, primary: &str) -> bool {
+fn is_catching_up(cluster: &Cluster, primary: &str, of_agents: impl Fn() -> Vec<Problem>) -> bool {
     let has_returned = lock(&cluster.datacenters.outages).has_just_returned(primary, Instant::now());
     let is_consequence = |problem: &Problem| follows_from_lost_primary(&problem.code, &problem.text, primary);
-    has_returned && shared_and_reported(cluster).iter().any(is_consequence)
+    has_returned && of_agents().iter().any(is_consequence)
 }
 
 /// Returns what does not work without the primary datacenter.
