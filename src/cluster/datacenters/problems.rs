@@ -22,7 +22,7 @@ const CONSEQUENCES: [Code; 6] = [
     Code::WanNotJoined,
 ];
 
-/// The problems that it explains if their text names it.
+/// The problems that a lost primary datacenter explains only if their text names that datacenter.
 const WITH_OTHER_CAUSES: [Code; 11] = [
     Code::AgentCertificateNotRenewed,
     Code::CatalogLags,
@@ -47,7 +47,7 @@ pub fn follows_from_lost_primary(code: &str, text: &str, primary: &str) -> bool 
 }
 
 /// Returns the lost datacenters that only the leader reports, so that each is listed once. `of_agents` returns the
-/// problems that all agents share with it.
+/// leader's own problems and those that other agents have reported.
 pub(crate) fn of_leader(cluster: &Cluster, of_agents: impl Fn() -> Vec<Problem>) -> Vec<Problem> {
     let Some(raft) = cluster.raft().filter(|raft| raft.is_leader()) else { return Vec::new() };
     let primary = cluster.resolver.primary_datacenter();

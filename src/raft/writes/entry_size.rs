@@ -1,7 +1,7 @@
 //! Chooses how many bytes of keys and other bulk writes go into a log entry. This file does no I/O.
 //!
 //! A change of health waits for the entry before it. If the servers lack CPU time or bandwidth, small entries shorten that wait and
-//! cost little throughput. If syncs or round trips are slow, they take as long as full ones, and would only lengthen the queue.
+//! cost little throughput. With slow syncs or round trips, small entries take as long as full ones, so they only lengthen the queue.
 
 use std::time::Duration;
 
@@ -10,19 +10,19 @@ pub const FULL_BYTES: usize = 1 << 20;
 /// Replaces [`FULL_BYTES`] for the other commands if urgent ones must not wait for them.
 pub const SMALL_BYTES: usize = 256 << 10;
 
-/// Time for a full entry from which small ones are tried.
+/// If a full entry takes this long to commit, the leader tries small ones.
 const SLOW_ENTRY: Duration = Duration::from_millis(250);
 /// Number of smaller entries after which a full one is tried again, because the cause of its delay may have ended.
 const RETRY_AFTER: usize = 32;
 
-/// The times that entries have needed for their commit.
+/// The commit times of recent entries.
 #[derive(Default)]
 pub struct EntrySize {
-    /// That of the last full entry.
+    /// Commit time of the last full entry.
     full: Duration,
     /// Number of smaller entries since then.
     smaller: usize,
-    /// Those of the last entries. A single one says little, because a CPU quota stops the servers at any moment.
+    /// Commit times of the last entries. A single one is unreliable, because a CPU quota stops the servers at any moment.
     recent: [Duration; 3],
 }
 

@@ -198,7 +198,7 @@ fn waiting_request_of_a_removed_datacenter_gets_no_copy() {
     });
 }
 
-/// The changes name the host's own datacenter, whoever sends them.
+/// dc2 and dc3 send the same removal of a host of dc3, and both claim to be dc3. Only that of dc3 may take effect.
 fn datacenter_removes_only_its_own_hosts() {
     let [oak, far, third] = regions();
     let _ash = Site::joined("ash", &[&third.invite(&[])]);
