@@ -22,7 +22,7 @@ pub struct Bootstrap {
 }
 
 pub async fn bootstrap(client: Client, Bootstrap { secret_file, format }: Bootstrap) -> Outcome {
-    let mut request = Request::put("/v1/acl/bootstrap");
+    let mut request = Request::put("/v1/acl/bootstrap").expect_refusal();
     if let Some(path) = secret_file {
         request = request.body(json!({ "BootstrapSecret": read_secret(&path)? }).to_string());
     }

@@ -2,118 +2,54 @@
 //! begins.
 
 mod endpoint;
+mod flags;
 mod hint;
 mod own_agent;
 mod request;
+mod response;
 mod tls;
+mod transport;
 
 use std::{
     cell::{Cell, RefCell},
-    io,
     rc::Rc,
-    str::FromStr,
-    time::Duration,
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use bytes::Bytes;
-use clap::Args;
-use futures_util::future::LocalBoxFuture;
-use http_body_util::BodyExt;
-use hyper::{
-    Uri,
-    body::Incoming,
-    header::{HOST, HeaderValue},
-};
+use hyper::header::HeaderValue;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::{net::UnixStream, time::timeout};
-use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio::time::timeout;
 
 use self::{
     endpoint::{Endpoint, boolean, parse_address, token},
+    flags::{AgentFlags, ServerFlags},
     hint::{Hint, TokenOrigin},
     own_agent::OwnAgent,
     request::DEADLINE,
     tls::TlsClient,
+    transport::{error_cause, without_brackets},
 };
 use super::{
-    failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     init::layout::{ADMIN_TOKEN, HOST_TOKEN, Layout},
-    output::{OutputFormat, print_error, print_json},
+    output::print_error,
 };
 use lictor_api::http::UndoFile;
 use lictor_io::{
     host,
     net::{
-        self, AnyStream,
-        http1::{Connection, ReuseError, read_body},
-        percent::encode_path,
-        reason,
-        tls::{IdentityFiles, explain},
+        http1::{Connection, read_body},
+        tls::IdentityFiles,
     },
-    task,
 };
 use lictor_rpc::ErrorKind;
 
+pub use flags::{WithAgent, WithServers, block_on};
 pub use request::Request;
+pub use response::{ClientError, Response, Stream, Visibility, if_found, next_index};
 pub use tls::TlsFlags;
 
-/// Arguments of a command that uses an agent.
-#[derive(Args)]
-pub struct WithAgent<T: Args> {
-    #[command(flatten)]
-    arguments: T,
-    #[command(flatten)]
-    agent: AgentFlags,
-}
-
-/// Arguments of a command whose requests the agent may forward to a server.
-#[derive(Args)]
-pub struct WithServers<T: Args> {
-    #[command(flatten)]
-    arguments: T,
-    #[command(flatten)]
-    agent: AgentFlags,
-    #[command(flatten)]
-    servers: ServerFlags,
-}
-
-#[derive(Args)]
-#[command(next_help_heading = "Connection to the agent")]
-struct AgentFlags {
-    /// address of the agent: HOST:PORT, a URL or unix:///PATH (default $CONSUL_HTTP_ADDR or 127.0.0.1:8500)
-    #[arg(long, value_name = "ADDRESS")]
-    http_addr: Option<String>,
-    /// access token (default $CONSUL_HTTP_TOKEN)
-    #[arg(long)]
-    token: Option<String>,
-    /// file with the access token (default $CONSUL_HTTP_TOKEN_FILE)
-    #[arg(long, value_name = "FILE")]
-    token_file: Option<String>,
-    #[command(flatten)]
-    tls: TlsFlags,
-}
-
-#[derive(Args, Default)]
-#[command(next_help_heading = "Connection to the agent")]
-struct ServerFlags {
-    /// datacenter of the request (default: that of the agent)
-    #[arg(long, value_name = "NAME")]
-    datacenter: Option<String>,
-    /// allow a response from any server, which may be outdated
-    #[arg(long)]
-    stale: bool,
-    /// Consul Enterprise namespace (default $CONSUL_NAMESPACE)
-    #[arg(long, value_name = "NAME")]
-    namespace: Option<String>,
-    /// Consul Enterprise partition (default $CONSUL_PARTITION)
-    #[arg(long, value_name = "NAME")]
-    partition: Option<String>,
-}
-
-const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 pub struct Client {
     endpoint: Endpoint,
     /// Set if the endpoint uses TLS.
@@ -155,124 +91,6 @@ pub struct Client {
 pub struct TokenSource {
     pub token: Option<String>,
     pub token_file: Option<String>,
-}
-
-pub struct Response {
-    pub code: u16,
-    /// The `X-Consul-Index` of the response, for the next blocking query. 0 if the response has none.
-    pub index: u64,
-    /// Whether the response lacks results that the access token does not permit reading.
-    pub is_filtered: bool,
-    /// The name of the [`ErrorKind`] of a failed request. Released agents and Consul send none.
-    pub error_kind: Option<String>,
-    /// What the user should know about a request that has succeeded.
-    pub warning: Option<String>,
-    /// The header that describes the undo file of a write.
-    pub undo: Option<String>,
-    pub body: Bytes,
-}
-
-/// What access control has left out of a response.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum Visibility {
-    #[default]
-    Complete,
-    Filtered,
-    /// The request had no token, so the agent does not say what it hides.
-    Anonymous,
-}
-
-/// Why a request failed.
-#[derive(Debug, thiserror::Error)]
-pub enum ClientError {
-    /// No valid response was received. The agent may have processed the request.
-    #[error("{0}")]
-    Failed(String),
-    #[error("Unexpected response code: {0} ({1})")]
-    Status(u16, String),
-}
-
-impl<T: Args> WithAgent<T> {
-    /// Returns the flags for TLS, for a command that passes them to another program.
-    pub fn tls_flags(&self) -> TlsFlags {
-        self.agent.tls.clone()
-    }
-
-    /// Runs the command with a client for the agent.
-    pub fn run(self, command: impl AsyncFnOnce(Client, T) -> Outcome) -> Outcome {
-        let WithAgent { arguments, agent } = self;
-        WithServers { arguments, agent, servers: ServerFlags::default() }.run(command)
-    }
-
-    /// Works like [`WithServers::administer`].
-    pub fn administer(self, command: impl AsyncFnOnce(Client, T) -> Outcome) -> Outcome {
-        self.run(async |client, arguments| command(client.for_administrator(), arguments).await)
-    }
-}
-
-impl<T: Args> WithServers<T> {
-    /// Runs the command with a client for the agent.
-    pub fn run(self, command: impl AsyncFnOnce(Client, T) -> Outcome) -> Outcome {
-        let client = Client::new(self.agent, self.servers).context("Error connecting to Consul agent")?;
-        let hint = client.hint.clone();
-        hint.follow(block_on(Box::pin(command(client, self.arguments))))
-    }
-
-    /// Runs the command with `admin.token`, if this host has that file and the user has chosen no token. The command must
-    /// neither store its token, nor print it, nor pass it on.
-    pub fn administer(self, command: impl AsyncFnOnce(Client, T) -> Outcome) -> Outcome {
-        self.run(async |client, arguments| command(client.for_administrator(), arguments).await)
-    }
-}
-
-/// Runs a command on this thread. The command is boxed, so that the runtime is compiled only once.
-pub fn block_on(command: LocalBoxFuture<'_, Outcome>) -> Outcome {
-    task::block_on(command).map_err(|error| Failure::new(error.to_string()))?
-}
-
-impl Response {
-    /// Parses the JSON body.
-    ///
-    /// # Errors
-    /// The body is not valid.
-    pub fn read<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
-        serde_json::from_slice(&self.body)
-            .map_err(|error| ClientError::Failed(format!("invalid response: {error}")))
-    }
-
-    /// Prints the body if the output format is JSON, and otherwise passes the parsed body to `pretty`. `what` is the
-    /// start of the error for an invalid body.
-    pub fn print<T: DeserializeOwned>(
-        &self,
-        output: &OutputFormat,
-        what: &str,
-        pretty: impl FnOnce(T) -> Outcome,
-    ) -> Outcome {
-        if output.is_json() { print_json(&self.body) } else { pretty(self.read().context(what)?) }
-    }
-
-    pub fn text(&self) -> String {
-        String::from_utf8_lossy(&self.body).into_owned()
-    }
-
-    /// Returns whether the body is `true`. Several endpoints report in this way that a write succeeded.
-    pub fn is_true(&self) -> bool {
-        self.body.trim_ascii() == b"true"
-    }
-}
-
-/// Turns the status 404 into `None`, whatever the body is.
-pub fn if_found<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
-    match result {
-        Err(ClientError::Status(404, _)) => Ok(None),
-        other => other.map(Some),
-    }
-}
-
-/// Returns the index for the next blocking query. It is 0 if the index went backwards, because the state was
-/// then restored or lost.
-pub fn next_index(before: u64, new_index: u64) -> u64 {
-    if new_index.max(1) < before { 0 } else { new_index.max(1) }
 }
 
 /// Returns the value of an environment variable that is not empty.
@@ -561,7 +379,9 @@ impl Client {
                 let secret = format!(r#""SecretID":"{}""#, self.token());
                 body = String::from_utf8_lossy(&body).replace(&secret, r#""SecretID":"<hidden>""#).into();
             }
-            self.hint.observe(code, &body, may_hide || is_filtered);
+            if !request.expects_refusal {
+                self.hint.observe(code, &body, may_hide || is_filtered);
+            }
             self.idle.borrow_mut().push(connection);
             Ok(Response { code, index, is_filtered, error_kind, warning, undo, body })
         };
@@ -570,9 +390,14 @@ impl Client {
 
     /// Sends a request and returns the response. Other status codes than 200 are errors.
     pub async fn ok(&self, request: Request) -> Result<Response, ClientError> {
+        let expects_refusal = request.expects_refusal;
         let response = self.send(request).await?;
         response.warning.iter().for_each(|warning| print_error(format_args!("Warning: {warning}")));
-        if response.code == 200 { Ok(response) } else { Err(self.refusal(response.code, response.text())) }
+        match response.code {
+            200 => Ok(response),
+            code if expects_refusal => Err(ClientError::Status(code, response.text())),
+            code => Err(self.refusal(code, response.text())),
+        }
     }
 
     /// Sends a request and returns the response, or `None` if the object does not exist.
@@ -626,157 +451,6 @@ impl Client {
         }
         ClientError::Status(code, text)
     }
-
-    /// Sends a request over the idle connection if it is still open, otherwise over a new one.
-    async fn exchange(
-        &self,
-        request: &Request,
-    ) -> Result<(hyper::Response<Incoming>, Connection), ClientError> {
-        let failed = |error: &hyper::Error| {
-            ClientError::Failed(format!("{}: {}", self.display_request(request), error_cause(error)))
-        };
-        let mut message = hyper::Request::new(request.upload().boxed_unsync());
-        *message.method_mut() = request.method.clone();
-        *message.uri_mut() = self.uri(request)?;
-        let headers = message.headers_mut();
-        headers.insert(HOST, self.host.clone());
-        let administrator = self.administrator.as_ref().filter(|_| request.is_for_administrator);
-        if let Some(token) = administrator.or(self.renewed_token.borrow().as_ref()).or(self.token.as_ref()) {
-            headers.insert("x-consul-token", token.clone());
-        }
-        self.authorization.iter().for_each(|value| drop(headers.insert("authorization", value.clone())));
-        let idle = self.idle.borrow_mut().pop();
-        if let Some(mut connection) = idle {
-            match connection.reuse(message).await {
-                Ok(response) => return Ok((response, connection)),
-                Err(ReuseError::Unsent(unsent)) => message = *unsent,
-                Err(ReuseError::Hyper(error)) => return Err(failed(&error)),
-            }
-        }
-        let mut connection = self.connect().await?;
-        let response = connection.send(message).await.map_err(|error| failed(&error))?;
-        Ok((response, connection))
-    }
-
-    async fn connect(&self) -> Result<Connection, ClientError> {
-        let failed = |error: io::Error| self.connect_error(&reason(&error));
-        let connect = async {
-            let stream: AnyStream = match &self.endpoint {
-                Endpoint::Tcp(host, port) | Endpoint::Tls(host, port) => {
-                    let connected = net::Stream::connect_to_host(without_brackets(host), *port).await;
-                    let stream = connected.map_err(failed)?;
-                    match &self.tls {
-                        Some(tls) => Box::new(self.start_tls(tls, stream).await?),
-                        None => {
-                            if let Some(own_agent) = self.own_agent.as_ref().filter(|_| self.token.is_some())
-                            {
-                                own_agent
-                                    .verify(&stream)
-                                    .await
-                                    .map_err(|reason| self.connect_error(&reason))?;
-                            }
-                            Box::new(stream)
-                        }
-                    }
-                }
-                Endpoint::Unix(path) => Box::new(UnixStream::connect(path).await.map_err(failed)?),
-            };
-            Connection::open(stream).await.map_err(|error| ClientError::Failed(error_cause(&error)))
-        };
-        timeout(CONNECT_DEADLINE, connect).await.unwrap_or_else(|_| Err(self.connect_error("timed out")))
-    }
-
-    async fn start_tls(
-        &self,
-        tls: &TlsClient,
-        stream: net::Stream,
-    ) -> Result<TlsStream<net::Stream>, ClientError> {
-        let connected = TlsConnector::from(tls.config.clone()).connect(tls.server_name.clone(), stream).await;
-        connected.map_err(|error| {
-            ClientError::Failed(format!("cannot connect to {}: tls: {}", self.base, explain(&error)))
-        })
-    }
-
-    /// Returns the error of every command that cannot connect to its agent.
-    fn connect_error(&self, reason: &str) -> ClientError {
-        let at = match &self.endpoint {
-            Endpoint::Tcp(host, port) | Endpoint::Tls(host, port) => format!("{host}:{port}"),
-            Endpoint::Unix(path) => path.display().to_string(),
-        };
-        ClientError::Failed(format!(
-            "no agent answers at {at} ({reason}); {}",
-            self.standby().unwrap_or(self.advice)
-        ))
-    }
-
-    fn uri(&self, request: &Request) -> Result<Uri, ClientError> {
-        let target = [self.prefix.as_str(), &self.path_and_query(request)].concat();
-        Uri::from_str(&target)
-            .map_err(|error| ClientError::Failed(format!("invalid URL {target:?}: {error}")))
-    }
-
-    /// Formats a request for an error message, in the form of Go's HTTP client.
-    fn display_request(&self, request: &Request) -> String {
-        let method = request.method.as_str();
-        let verb = [&method[..1], &method[1..].to_ascii_lowercase()].concat();
-        format!("{verb} \"{}{}\"", self.base, self.path_and_query(request))
-    }
-
-    fn path_and_query(&self, request: &Request) -> String {
-        encode_path(&request.path).to_string()
-            + &request.query(&self.common_parameters, &self.read_parameters)
-    }
 }
 
 const TIMEOUT_MESSAGE: &str = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
-
-/// Body of a response that may never end.
-pub struct Stream {
-    body: Incoming,
-    /// The request, for error messages.
-    request: String,
-    /// The connection must stay open while the body is read.
-    _connection: Connection,
-}
-
-impl Stream {
-    /// Returns the next part of the body, or `None` at its end. There is no timeout.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
-        while let Some(frame) = self.body.frame().await {
-            let failed = |error| ClientError::Failed(format!("{}: {}", self.request, error_cause(&error)));
-            if let Ok(data) = frame.map_err(failed)?.into_data() {
-                return Ok(Some(data));
-            }
-        }
-        Ok(None)
-    }
-}
-
-/// Returns a host name or an IP address, without the brackets that an IPv6 address has in a URL.
-fn without_brackets(host: &str) -> &str {
-    host.trim_start_matches('[').trim_end_matches(']')
-}
-
-/// Returns the innermost error. The outer ones contain less information.
-fn error_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut innermost = error;
-    while let Some(source) = innermost.source() {
-        innermost = source;
-    }
-    match innermost.downcast_ref::<std::io::Error>() {
-        Some(error) => explain(error),
-        None => innermost.to_string(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn index_restarts_if_it_goes_backwards() {
-        let next = |before, new_index| next_index(before, new_index);
-        assert_eq!((next(0, 0), next(7, 6), next(7, 7), next(7, 9)), (1, 0, 7, 9));
-        assert_eq!(next(1, 0), 1);
-    }
-}

@@ -33,6 +33,8 @@ pub struct Request {
     pub deadline: Duration,
     /// Whether the request uses `admin.token`, if this host has it and the user has chosen no token.
     pub is_for_administrator: bool,
+    /// Whether a refusal is an ordinary answer, which needs no advice about the token.
+    pub expects_refusal: bool,
     progress: Cell<Option<Progress>>,
 }
 
@@ -66,6 +68,7 @@ impl Request {
             body: Bytes::new(),
             deadline: DEADLINE,
             is_for_administrator: false,
+            expects_refusal: false,
             progress: Cell::new(None),
         }
     }
@@ -97,6 +100,10 @@ impl Request {
 
     pub fn for_administrator(self) -> Request {
         Request { is_for_administrator: true, ..self }
+    }
+
+    pub fn expect_refusal(self) -> Request {
+        Request { expects_refusal: true, ..self }
     }
 
     pub fn deadline(mut self, deadline: Duration) -> Request {

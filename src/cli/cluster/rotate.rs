@@ -121,7 +121,8 @@ async fn resume(client: &mut Client, secrets: &Secrets, layout: &Layout) -> Resu
 /// Returns whether the primary datacenter accepts a token.
 async fn is_valid(client: &mut Client, secrets: &Secrets, token: &str) -> Result<bool, ClientError> {
     let former = client.replace_token(token);
-    let result = client.ok(Request::get("/v1/acl/token/self").with("dc", secrets.primary.as_str())).await;
+    let request = Request::get("/v1/acl/token/self").with("dc", secrets.primary.as_str());
+    let result = client.ok(request.expect_refusal()).await;
     client.replace_token(&former);
     match result {
         Err(ClientError::Status(403, _)) => Ok(false),

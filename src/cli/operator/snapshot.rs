@@ -111,7 +111,7 @@ pub async fn save(client: Client, Save { append_filename, file }: Save) -> Outco
         file = named_file(&client, &file, &parts).await?;
     }
     let temporary = PathBuf::from(format!("{}.unverified", file.display()));
-    let saved = download(&client, &temporary).await.and_then(|()| {
+    let saved = download(&client, &temporary, &file).await.and_then(|()| {
         let summary = verify(&temporary).context("Error verifying snapshot file")?;
         fs::rename(&temporary, &file)
             .map_err(|error| reason(&error))
@@ -151,11 +151,12 @@ async fn named_file(client: &Client, file: &Path, parts: &str) -> Result<PathBuf
     Ok(file.with_file_name(name))
 }
 
-async fn download(client: &Client, file: &Path) -> Outcome {
+/// Writes the snapshot to `temporary`. Errors name the `file` that the user has asked for.
+async fn download(client: &Client, temporary: &Path, file: &Path) -> Outcome {
     let mut stream = client.stream(Request::get("/v1/snapshot")).await.context("Error saving snapshot")?;
     let failed = |error| format!("{}: {}", file.display(), reason(&error));
     // The snapshot contains the secrets of all tokens.
-    let mut out = create_private(file).map_err(failed).context("Error creating snapshot file")?;
+    let mut out = create_private(temporary).map_err(failed).context("Error creating snapshot file")?;
     let mut progress = Progress::for_bytes("Saving");
     loop {
         let next = tokio::time::timeout(PIECE_DEADLINE, stream.next()).await;
@@ -231,7 +232,10 @@ pub async fn restore(client: Client, Restore { accept_loss, all, dry_run, force,
         print_error(describe(&left_out));
     }
     if !client.token().is_empty()
-        && client.send(Request::get("/v1/acl/token/self")).await.is_ok_and(|own| own.code == 403)
+        && client
+            .send(Request::get("/v1/acl/token/self").expect_refusal())
+            .await
+            .is_ok_and(|own| own.code == 403)
     {
         print_error(TOKEN_REPLACED);
     }

@@ -81,7 +81,7 @@ async fn bootstrap(client: &Client, flags: Bootstrap, http: TlsFlags) -> Result<
 /// Returns the gRPC address of the agent, and whether it uses TLS.
 async fn ask_agent(client: &Client, wants_tls: bool) -> Result<(Address, bool), String> {
     let host = client.host().unwrap_or("127.0.0.1").trim_matches(['[', ']']);
-    match client.read::<Value>(Request::get("/v1/agent/self").deadline(DEADLINE)).await {
+    match client.read::<Value>(Request::get("/v1/agent/self").deadline(DEADLINE).expect_refusal()).await {
         Ok(info) => choose_address(&info["DebugConfig"], host, wants_tls),
         // A gRPC client needs no token, so its user often has none.
         Err(ClientError::Status(403, _)) => {
@@ -89,9 +89,12 @@ async fn ask_agent(client: &Client, wants_tls: bool) -> Result<(Address, bool), 
             let connected = async { Stream::connect(SocketAddr::new(ip?, USUAL_PORT)).await.ok() };
             match timeout(DEADLINE, connected).await {
                 Ok(Some(_)) => Ok((Address::Tcp(host.into(), USUAL_PORT), false)),
-                _ => Err(format!(
-                    "Cannot find the gRPC port of the agent, because the token lacks agent:read. If the agent has such a port, name it with -grpc-addr; otherwise {OPEN_THE_PORT}"
-                )),
+                _ => {
+                    client.show_token_hint();
+                    Err(format!(
+                        "Cannot find the gRPC port of the agent, because the token lacks agent:read. If the agent has such a port, name it with -grpc-addr; otherwise {OPEN_THE_PORT}"
+                    ))
+                }
             }
         }
         Err(error) => Err(format!("Error asking the agent for its gRPC port: {error}")),

@@ -405,6 +405,11 @@ fn mistakes_are_named_and_repaired() {
             let refused = ash.type_line(line, "");
             assert!(!refused.is_success() && refused.stderr.contains(hint), "{line}: {refused:?}");
         }
+        // No other token would help.
+        for line in ["lictor acl bootstrap", "sudo lictor acl bootstrap"] {
+            let error = ash.type_line(line, "").stderr;
+            assert!(error.contains("no longer allowed") && !error.contains("-token-file"), "{line}: {error}");
+        }
 
         // Another user takes the port of the stopped agent. Then the unit runs as a user that owns no secrets.
         ash.sh("systemctl stop lictor; systemd-run -q -u other --uid=daemon systemd-socket-activate -l 127.0.0.1:8500 --inetd -a cat")
