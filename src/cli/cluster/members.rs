@@ -75,6 +75,10 @@ fn columns(member: &Member) -> String {
     )
 }
 
+/// Why an agent responds with `null` instead of its members.
+const NO_WAN_POOL: &str =
+    "A client agent is not in the gossip pool between datacenters. Run this on a server.";
+
 pub async fn members(client: Client, arguments: Members) -> Outcome {
     let status = Regex::new(&lictor_catalog::pattern::translate(arguments.status.as_deref().unwrap_or("")))
         .context("Failed to compile status regexp")?;
@@ -86,9 +90,8 @@ pub async fn members(client: Client, arguments: Members) -> Outcome {
         .with_any("wan", arguments.wan.then_some("1"))
         .with_any("filter", arguments.filter);
     let response = client.ok(request).await.context("Error retrieving members")?;
-    // A client agent is not in the pool of all datacenters, and responds with `null`.
     let members: Option<Vec<Value>> = response.read().context("Error retrieving members")?;
-    let mut members = members.unwrap_or_default();
+    let mut members = members.ok_or_else(|| Failure::new(NO_WAN_POOL).unknown())?;
     members.retain(|member| status.is_match(Member::status_name(member["Status"].as_u64())));
     if members.is_empty() {
         return Err(Failure::silent(2));
