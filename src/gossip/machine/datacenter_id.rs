@@ -12,7 +12,7 @@ use crate::{
     identity::Id,
     member::is_server,
     settings::{DATACENTER_ID, Kind},
-    wire::stream::Row,
+    wire::stream::{Reply, Row},
 };
 
 impl Machine {
@@ -64,8 +64,26 @@ impl Machine {
             "Members '{name}' and '{server}' have different catalogs for the datacenter '{datacenter}', with the IDs {theirs} and {own}, and both have a living server: to merge them, stop the servers of one and delete their data directories"
         );
         // The sender may replace servers whose failure is not known yet.
+        self.verify_servers(now);
+        Some(text)
+    }
+
+    /// Returns a server's reply to a ping that it does not accept: the ID of its datacenter.
+    pub(super) fn ping_refusal(&self) -> Option<Reply> {
+        let id = self.settings.tags.get(DATACENTER_ID).filter(|id| !id.is_empty())?;
+        (self.settings.kind == Kind::Lan).then(|| Reply::Refused(id.to_string()))
+    }
+
+    /// Checks all servers if one with another ID has taken the address of one. Nobody confirms the suspicions of a datacenter's
+    /// only client agent, so it would otherwise stay with the replaced servers for a minute.
+    pub(super) fn on_ping_refused(&mut self, pinged: Id, datacenter_id: &str, now: Instant) {
+        if self.table.living_servers().any(|(server, id)| server.id == pinged && **id != *datacenter_id) {
+            self.verify_servers(now);
+        }
+    }
+
+    fn verify_servers(&mut self, now: Instant) {
         let servers: Vec<Id> = self.table.living_servers().map(|(server, _)| server.id).collect();
         servers.into_iter().for_each(|server| self.verify(server, now));
-        Some(text)
     }
 }

@@ -170,6 +170,7 @@ impl Machine {
                         self.counters.probes_by_stream.add(is_overdue.into());
                         self.process_packet(&bytes, now);
                     }
+                    Ok(Reply::Refused(datacenter_id)) => self.on_ping_refused(of, &datacenter_id, now),
                     Err(RequestError::Refused) => self.on_connection_refused(of, now),
                     _ => {}
                 },
@@ -257,7 +258,7 @@ impl Machine {
             Request::Ping(bytes) => {
                 let before = self.effects.len();
                 if !self.process_packet(&bytes, now) {
-                    return None;
+                    return self.ping_refusal();
                 }
                 // foca's response is among the packets to send. It is returned over the stream instead.
                 let src = Packet::decode(&bytes, &self.me()).ok()?.sender();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::Sim;
-use crate::{DATACENTER_ID, Timing};
+use crate::{DATACENTER_ID, Status, Timing};
 
 fn join(sim: &mut Sim, from: usize, to: usize) -> Result<usize, String> {
     sim.nodes[from].pool_events.clear();
@@ -14,10 +14,14 @@ fn join(sim: &mut Sim, from: usize, to: usize) -> Result<usize, String> {
 
 fn add(sim: &mut Sim, role: &str, id: Option<u128>) -> usize {
     let at = sim.add();
+    set_role(sim, at, role, id);
+    at
+}
+
+fn set_role(sim: &mut Sim, at: usize, role: &str, id: Option<u128>) {
     let tags = [("role".into(), role.into())].into();
     sim.with(at, |machine, now| machine.set_tags(tags, now)).unwrap();
     sim.with(at, |machine, now| machine.set_datacenter_id(id.map(Uuid::from_u128), now)).unwrap();
-    at
 }
 
 /// Starts a server and a client agent.
@@ -58,4 +62,35 @@ fn client_agents_and_servers_that_replace_theirs_join_each_other() {
         let mut clients = sim.members(new).values().filter(|member| !member.is_server());
         assert!(clients.all(|member| member.tag(DATACENTER_ID).is_none()));
     }
+}
+
+/// Gives three servers empty disks and this datacenter ID. Returns what their only client agent lists for the former ones 8 s later.
+fn former_servers_after_replacement(id: u128) -> Vec<Status> {
+    let mut sim = Sim::new(9, Timing::lan());
+    let [first, client] = datacenter(&mut sim, 1);
+    let servers = [first, add(&mut sim, "consul", Some(1)), add(&mut sim, "consul", Some(1))];
+    servers[1..].iter().for_each(|server| sim.join(*server, first));
+    sim.time_until("one pool", 60, Sim::is_connected);
+    sim.run(Duration::from_secs(10));
+    let generation = sim.members(client)["node-0"].generation;
+
+    for server in servers {
+        sim.kill(server);
+        sim.nodes[server].saved_state = Default::default();
+        sim.start(server);
+        set_role(&mut sim, server, "consul", Some(id));
+    }
+    sim.run(Duration::from_secs(8));
+    let servers = sim.members(client).values().filter(|member| member.is_server());
+    servers.filter(|server| server.generation == generation).map(|server| server.status).collect()
+}
+
+#[test]
+fn only_client_agent_soon_notices_that_other_servers_have_the_addresses_of_its_own() {
+    assert!(!former_servers_after_replacement(2).contains(&Status::Alive));
+}
+
+#[test]
+fn servers_that_return_with_the_same_datacenter_id_do_not_fail_sooner() {
+    assert!(!former_servers_after_replacement(1).contains(&Status::Failed));
 }

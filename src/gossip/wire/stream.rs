@@ -39,7 +39,7 @@ pub(crate) enum Request {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Reply {
-    /// The sender may not join, for this reason.
+    /// The sender may not join, for this reason. After a ping for another identity, a server sends its datacenter ID instead.
     Refused(String),
     /// Members that the receiver may not know. `buckets` are the parts of the member table whose digests
     /// differ. `rows` has all members in them, or only some members if `whole` is false.
