@@ -24,13 +24,16 @@ fn run(command: &mut Command) -> String {
     support::run(command).success()
 }
 
-/// Returns the static program, built as by `packaging/release`, but without optimizations.
+/// Returns the program of the release, or else [`linked_program`].
 fn program() -> &'static Path {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
+    PROGRAM.get_or_init(|| release_file("").unwrap_or_else(|| linked_program().into()))
+}
+
+/// Returns the static program, built as by `packaging/release`, but with symbols and without optimizations.
+fn linked_program() -> &'static Path {
+    static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
     PROGRAM.get_or_init(|| {
-        if let Some(path) = release_file("") {
-            return path;
-        }
         let path = Path::new(FOLDER).join("lictor");
         fs::create_dir_all(FOLDER).unwrap();
         // Cargo would compile the library again, because a program does not get the features of the dev-dependencies.
@@ -103,7 +106,7 @@ fn static_program_needs_no_other_files() {
 #[test]
 fn static_program_contains_no_lookups_of_the_c_library() {
     require!("nm");
-    let symbols = run(Command::new("nm").arg(program()));
+    let symbols = run(Command::new("nm").arg(linked_program()));
     assert!(symbols.contains(" T main\n"));
     for function in ["getaddrinfo", "gethostbyname", "getpwnam_r", "getpwuid_r", "getgrnam_r"] {
         assert!(!symbols.lines().any(|line| line.ends_with(&format!(" {function}"))), "{function}");
