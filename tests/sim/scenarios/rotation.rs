@@ -23,6 +23,7 @@ scenarios![
     server_that_missed_a_rotation_keeps_answering_for_another_datacenter,
     server_keeps_answering_for_a_datacenter_that_copies_the_new_tokens_late,
     voter_that_missed_a_rotation_keeps_answering_while_it_catches_up: 0..2,
+    certificate_from_a_server_that_missed_a_rotation_is_soon_replaced,
     stored_replicas_stay_valid_after_a_rotation,
     rotation_continues_after_the_loss_of_its_command_and_its_leader,
     holder_of_an_old_backup_gets_no_host_and_no_secret,
@@ -365,6 +366,23 @@ fn voter_that_missed_a_rotation_keeps_answering_while_it_catches_up() {
         }
     }
     panic!("the voter still uses its former token: {}", yew.log());
+}
+
+fn certificate_from_a_server_that_missed_a_rotation_is_soon_replaced() {
+    let [oak, elm, yew] = servers();
+    let mut ash = Site::joined("ash", &[&oak.invite(&[])]);
+    [&yew, &ash].iter().for_each(|site| links().cut_off(site.address, &[oak.address, elm.address]));
+    sleep(30);
+    rotate(&oak);
+
+    let certificate = ash.folder.join("data/agent.pem");
+    fs::remove_file(&certificate).unwrap();
+    ash.restart();
+    let outdated = wait_for("a certificate", || fs::read(&certificate).ok(), || ash.log());
+    links().heal();
+    wait_for("the rotation", || ash.log().contains("step=Done").then_some(()), || ash.log());
+    sleep(2);
+    assert!(fs::read(&certificate).unwrap() != outdated, "{}", ash.log());
 }
 
 fn rotation_continues_after_the_loss_of_its_command_and_its_leader() {

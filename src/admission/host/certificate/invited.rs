@@ -1,7 +1,7 @@
 //! The certificates of an invited agent. It proves its identity with the token and the key of its host, so it also gets a new
 //! certificate after the old one has expired.
 
-use std::time::Duration;
+use std::{future::pending, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
@@ -14,6 +14,7 @@ use crate::{
     authority::{HOST_CERTIFICATE_SECS, sign_host},
     context::Context,
     decide::sign::Claim,
+    host::keeper::Keeper,
 };
 use lictor_catalog::Subscribe;
 use lictor_cluster::{
@@ -27,7 +28,7 @@ use lictor_rpc::HostAction;
 pub struct Invited;
 
 /// Interval at which the wall clock is compared with the end of the certificate. It is also the least time for which a
-/// new one is kept.
+/// new one is kept, unless a rotation outdates it.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Source for Invited {
@@ -98,8 +99,8 @@ impl Source for Invited {
     }
 
     async fn due(context: &Context, held: &Held) {
-        sleep(held.keep_time).await;
-        let Some(keeper) = &context.keeper else { return };
+        let Some(keeper) = &context.keeper else { return sleep(held.keep_time).await };
+        let _is_still_current = timeout(held.keep_time, becomes_outdated(keeper)).await;
         // The agents that have joined together renew at different times.
         let delay_secs = fastrand::i64(0..HOST_CERTIFICATE_SECS / 10);
         let mut changes = keeper.changes();
@@ -120,4 +121,17 @@ impl Source for Invited {
     fn unblocks_requests(former: Option<&CertificateInfo>) -> bool {
         former.is_none_or(|info| info.not_after <= now_secs())
     }
+}
+
+/// Completes when new secrets outdate the certificate. A host and the server that signs may both have missed a rotation.
+///
+/// It never completes if the certificate is outdated already, because the same server may sign the next one.
+async fn becomes_outdated(keeper: &Keeper) {
+    let mut changes = keeper.changes();
+    while keeper.has_current_certificate() && changes.changed().await.is_ok() {
+        if !keeper.has_current_certificate() {
+            return;
+        }
+    }
+    pending().await
 }
