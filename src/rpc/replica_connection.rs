@@ -84,7 +84,7 @@ impl ReplicaStream {
         match frame::read_header(&mut self.connection, &mut self.buffer).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(closed()),
-            Err(error) => Err(CallError::Broken(error.to_string())),
+            Err(error) => Err(broken(error)),
         }
     }
 
@@ -93,7 +93,6 @@ impl ReplicaStream {
     /// # Errors
     /// If the connection has ended, or the part cannot be decoded.
     pub async fn next(&mut self) -> Result<ReplicaPart, CallError> {
-        let broken = |error: io::Error| CallError::Broken(error.to_string());
         match frame::read_next(&mut self.connection, &mut self.buffer).await.map_err(broken)? {
             Some(Frame { kind: frame::RESPONSE, content }) => {
                 let part: ReplicaPart = msgpack::decode(&content).map_err(CallError::Refused)?;
@@ -165,6 +164,11 @@ pub(super) fn not_connected(server: SocketAddr, error: ConnectError) -> CallErro
         ConnectError::Overloaded(_) => CallError::Broken(error.to_string()),
         ConnectError::Tcp(error) => CallError::Broken(format!("{server}: {error}")),
     }
+}
+
+/// A server that has nothing to send closes the connection without the last message of TLS.
+fn broken(error: io::Error) -> CallError {
+    if error.kind() == io::ErrorKind::UnexpectedEof { closed() } else { CallError::Broken(error.to_string()) }
 }
 
 fn closed() -> CallError {
