@@ -59,8 +59,7 @@ exceptions! {
     WrittenFailure: KnownDefect("An agent that is cut off from the servers keeps an instance whose host has written its failure."),
     TwoSurvivors: KnownDefect("If all but two members die together, a dead one can stay in stale responses for up to 60 s."),
     ClientKeepsBlockedServer: KnownDefect("A client agent keeps a server that cannot open connections, so HTTP for another datacenter fails."),
-    RedialsForOlderReplica: KnownDefect("If all servers restart in a cut with an older replica of the other datacenter, a small one's client agents connect every second."),
-    RedialsWithOldCertificate: KnownDefect("A client agent that has missed a rotation with a server can get an old certificate from it, and retries with that for 10 s."),
+    RedialsForOlderReplica: KnownDefect("If all servers restart with an older replica of an unreachable datacenter, up to 100 client agents connect every second."),
 
     // Combinations that are left out. Their counts are seeds or skipped checks.
     RestoreNeedsPrimary: Choice("reference/backups.md", "A secondary datacenter needs a global token from the primary one"),

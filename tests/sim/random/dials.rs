@@ -31,9 +31,9 @@ impl Dials {
     }
 
     /// The servers of the `losing` datacenters have lost data, and may have refused their agents.
-    pub fn check(&self, world: &World, losing: &[String], faults: &[Fault], rotates: bool) {
+    pub fn check(&self, world: &World, losing: &[String], faults: &[Fault]) {
         let secs = (now() - self.since) / 1000;
-        for (at, host) in world.hosts.iter().enumerate().filter(|(_, host)| !host.is_server) {
+        for host in world.hosts.iter().filter(|host| !host.is_server) {
             let count = tcp::dials(host.address) - self.counts.get(&host.address).unwrap_or(&0);
             let is_within = |rate: u64| count <= FIXED_MAX + rate * secs / 60;
             if is_within(PER_MINUTE_MAX) {
@@ -42,23 +42,15 @@ impl Dials {
             let servers = world.servers(&host.datacenter);
             let text = format!("{} has opened {count} connections to servers in {secs} s", host.name);
             assert!(is_within(PER_REFUSING_SERVER_MAX * servers.len() as u64), "{text}");
-            if losing.is_empty() {
-                refusal_excuse(at, &servers, faults, rotates).expect(&text).count();
-            }
+            let is_excused =
+                || Exception::RedialsForOlderReplica.excuses(restart_in_outage(&servers, faults));
+            assert!(!losing.is_empty() || is_excused(), "{text}");
         }
     }
 }
 
-/// Returns why the servers may have refused a client agent, although they have lost no data.
-fn refusal_excuse(client: usize, servers: &[usize], faults: &[Fault], rotates: bool) -> Option<Exception> {
-    let restarts_in_cut = matches!(
-        faults,
-        [Fault::Restart(hosts) | Fault::ChangeAddress(hosts), Fault::Cut { .. }]
-            if servers.iter().all(|server| hosts.contains(server))
-    );
-    let is_dead = |at: &usize| faults.iter().any(|fault| fault.dead_hosts().contains(at));
-    Exception::first([
-        (restarts_in_cut, Exception::RedialsForOlderReplica),
-        (rotates && is_dead(&client) && servers.iter().any(is_dead), Exception::RedialsWithOldCertificate),
-    ])
+/// Returns whether all these servers restart, while a second fault may keep them from the other datacenter.
+fn restart_in_outage(servers: &[usize], faults: &[Fault]) -> bool {
+    let [Fault::Restart(hosts) | Fault::ChangeAddress(hosts), _] = faults else { return false };
+    servers.iter().all(|server| hosts.contains(server))
 }
