@@ -1,6 +1,7 @@
 //! HTTP client for the API of an agent. Each request has a deadline. Streams have one only until the response
 //! begins.
 
+mod command;
 mod endpoint;
 mod flags;
 mod hint;
@@ -27,8 +28,9 @@ use self::{
     hint::{Hint, TokenOrigin},
     own_agent::OwnAgent,
     request::DEADLINE,
+    response::error_cause,
     tls::TlsClient,
-    transport::{error_cause, without_brackets},
+    transport::without_brackets,
 };
 use super::{
     flags::is_set,
@@ -45,7 +47,7 @@ use lictor_io::{
 };
 use lictor_rpc::ErrorKind;
 
-pub use flags::{WithAgent, WithServers, block_on};
+pub use command::{WithAgent, WithServers, block_on};
 pub use request::Request;
 pub use response::{ClientError, Response, Stream, Visibility, if_found, next_index};
 pub use tls::TlsFlags;

@@ -5,12 +5,11 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
 
-use super::transport::error_cause;
 use crate::{
     failure::{Outcome, ResultExt},
     output::{OutputFormat, print_json},
 };
-use lictor_io::net::http1::Connection;
+use lictor_io::net::{http1::Connection, tls::explain};
 
 pub struct Response {
     pub code: u16,
@@ -111,6 +110,18 @@ impl Stream {
             }
         }
         Ok(None)
+    }
+}
+
+/// Returns the innermost error. The outer ones contain less information.
+pub fn error_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut innermost = error;
+    while let Some(source) = innermost.source() {
+        innermost = source;
+    }
+    match innermost.downcast_ref::<std::io::Error>() {
+        Some(error) => explain(error),
+        None => innermost.to_string(),
     }
 }
 

@@ -7,7 +7,7 @@ use hyper::{Uri, body::Incoming, header::HOST};
 use tokio::{net::UnixStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use super::{Client, ClientError, Request, endpoint::Endpoint, tls::TlsClient};
+use super::{Client, ClientError, Request, endpoint::Endpoint, response::error_cause, tls::TlsClient};
 use lictor_io::net::{
     self, AnyStream,
     http1::{Connection, ReuseError},
@@ -123,16 +123,4 @@ impl Client {
 /// Returns a host name or an IP address, without the brackets that an IPv6 address has in a URL.
 pub fn without_brackets(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
-}
-
-/// Returns the innermost error. The outer ones contain less information.
-pub fn error_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut innermost = error;
-    while let Some(source) = innermost.source() {
-        innermost = source;
-    }
-    match innermost.downcast_ref::<std::io::Error>() {
-        Some(error) => explain(error),
-        None => innermost.to_string(),
-    }
 }
