@@ -91,13 +91,6 @@ fn members_can_use_ipv6() {
 }
 
 #[test]
-fn client_agent_says_why_it_lists_no_members_of_other_datacenters() {
-    let (output, error, code) = run_cli(&start("elm", &CLIENT), &["members", "-wan"]);
-    assert_eq!((output.as_str(), code), ("", 2));
-    assert!(error.contains("Run this on a server"), "{error}");
-}
-
-#[test]
 fn agents_outside_the_allowed_networks_cannot_join() {
     let oak = start("oak", &["-serf-lan-allowed-cidrs=10.0.0.0/8"]);
     let elm = start("elm", &CLIENT);

@@ -62,7 +62,9 @@ const WEB: (&str, &str) = ("web.hcl", "service {\n  name = \"web\"\n  port = 80\
 
 fn client_agent_lists_no_servers_of_other_datacenters() {
     let elm = start("elm", fresh_address(), &["-server=false", "-bootstrap=false"], &[]);
-    assert_eq!(run_cli(&elm, &["members", "-wan"]), (String::new(), String::new(), 2));
+    let (output, error, code) = run_cli(&elm, &["members", "-wan"]);
+    assert_eq!((output.as_str(), code), ("", 2));
+    assert!(error.contains("Run this on a server"), "{error}");
 }
 
 fn services_of_a_client_agent_are_visible_on_all_agents() {
