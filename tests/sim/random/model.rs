@@ -389,9 +389,12 @@ impl Model {
     /// Returns whether the gossip keys may change while an agent cannot fetch them.
     fn may_miss_key(&self, at: usize) -> bool {
         let host = &self.facts.hosts[at];
+        let servers = self.facts.majority(&host.datacenter);
+        let has_good_path = host.has_good_network()
+            && servers.iter().any(|server| self.facts.hosts[*server].has_good_network());
         self.has(Suspension::KeysChange)
-            && !self.facts.majority(&host.datacenter).is_empty()
-            && (!host.has_good_network() || host.lacks_connections || self.facts.reach(at) == Reach::None)
+            && !servers.is_empty()
+            && (!has_good_path || host.lacks_connections || self.facts.reach(at) == Reach::None)
     }
 
     fn has(&self, suspension: Suspension) -> bool {
