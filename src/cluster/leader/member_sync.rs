@@ -21,7 +21,7 @@ use super::{
 };
 use crate::clock::now;
 use lictor_catalog::{Key, Subscribe, Topic, Watcher, fold};
-use lictor_gossip::{Members, Pool};
+use lictor_gossip::{Members, Pool, Status};
 use lictor_io::{mutex::lock, task::SpawnBoxed};
 use lictor_raft::ProposeError;
 
@@ -52,12 +52,22 @@ struct Inner {
     handed_over_at: Mutex<Option<Instant>>,
 }
 
+/// The members whose responses show that the gossip of this server works.
+struct Witnesses {
+    /// The other voters. One response suffices.
+    voters: Vec<Key>,
+    /// The members that are asked if no voter responds.
+    others: Vec<Key>,
+    /// The number of `others` that must respond.
+    needed: usize,
+}
+
 /// The result of a round of pings.
 #[derive(Default)]
 struct Pinged {
     /// The members that count as responding.
     responding: BTreeSet<Key>,
-    /// Whether neither a member nor a witness has responded. A majority still follows this leader in Raft, so the
+    /// Whether no member and too few witnesses have responded. A majority still follows this leader in Raft, so the
     /// fault is in its own gossip.
     is_cut_off: bool,
 }
@@ -184,17 +194,17 @@ impl MemberSync {
         }
     }
 
-    /// Returns the members whose response shows that the gossip of this server works. At first, only voters count. If this
-    /// server leads again soon after a handover, no other one has done better, so other living members count, too.
-    fn witnesses(&self, term: &Term, members: &Members) -> Vec<Key> {
-        let mut witnesses = term.other_voters();
+    /// Selects the witnesses. A leader that reaches most client agents would only hand over to a server that reaches fewer.
+    /// If it leads again soon after a handover, no other server has done better, so any living member suffices.
+    fn witnesses(&self, term: &Term, members: &Members) -> Witnesses {
         let has_handed_over = lock(&self.0.handed_over_at).is_some_and(|at| now() < at + HANDOVER_INTERVAL);
-        if has_handed_over && !witnesses.is_empty() {
-            let living =
-                members.iter().filter(|(key, member)| **key != self.0.own && member.status.is_present());
-            witnesses.extend(living.map(|(key, _)| key.clone()).take(WITNESSES_MAX));
-        }
-        witnesses
+        let others = members.iter().filter(|(key, member)| match has_handed_over {
+            true => **key != self.0.own && member.status.is_present(),
+            false => !member.is_server() && member.status != Status::Left,
+        });
+        let others = Vec::from_iter(others.map(|(key, _)| key.clone()).take(WITNESSES_MAX));
+        let needed = if has_handed_over { 1 } else { others.len() / 2 + 1 };
+        Witnesses { voters: term.other_voters(), others, needed }
     }
 
     /// Lets another server lead, because this one cannot tell which members live.
@@ -276,18 +286,27 @@ impl MemberSync {
     }
 }
 
-/// Pings members and witnesses over TCP, all at once. If this server is cut off, all members count as responding.
-async fn ping(pool: Option<Pool>, members: Vec<Key>, witnesses: Vec<Key>) -> Pinged {
+/// Pings members and witnesses over TCP. If this server is cut off, all members count as responding.
+async fn ping(pool: Option<Pool>, members: Vec<Key>, witnesses: Witnesses) -> Pinged {
     let Some(pool) = pool else { return Pinged::default() };
+    let Witnesses { voters, others, needed } = witnesses;
     let of_members = join_all(members.iter().map(|key| pool.ping(key.clone())));
-    let of_witnesses: FuturesUnordered<_> = witnesses.iter().map(|key| pool.ping(key.clone())).collect();
-    let (outcomes, reaches_witness) = tokio::join!(of_members, of_witnesses.any(std::future::ready));
-    let is_cut_off = !witnesses.is_empty() && !reaches_witness && !outcomes.contains(&true);
+    let (outcomes, reaches_voter) = tokio::join!(of_members, reaches(&pool, &voters, 1));
+    let is_cut_off = !voters.is_empty()
+        && !reaches_voter
+        && !outcomes.contains(&true)
+        && !reaches(&pool, &others, needed).await;
     let responding = members
         .into_iter()
         .zip(outcomes)
         .filter_map(|(key, responds)| (responds || is_cut_off).then_some(key));
     Pinged { responding: responding.collect(), is_cut_off }
+}
+
+/// Pings members at once, and returns as soon as `needed` of them have responded. Returns false if fewer do.
+async fn reaches(pool: &Pool, members: &[Key], needed: usize) -> bool {
+    let pings: FuturesUnordered<_> = members.iter().map(|key| pool.ping(key.clone())).collect();
+    pings.filter(|responds| std::future::ready(*responds)).take(needed).count().await == needed
 }
 
 /// Waits until the members change. Never returns if gossip has ended.

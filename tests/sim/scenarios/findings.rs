@@ -13,7 +13,9 @@ use crate::{
 scenarios![
     server_that_starts_without_descriptors_joins_the_wan_pool,
     leader_without_gossip_takes_no_host_out_of_dns,
-    dead_server_leaves_dns_although_the_leader_reaches_only_a_client_agent,
+    leader_with_few_client_agents_takes_no_host_out_of_dns,
+    leader_that_reaches_most_client_agents_removes_a_dead_server: 0..3,
+    dead_server_leaves_dns_although_no_leader_reaches_most_client_agents,
     failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3,
     client_agent_keeps_its_own_instances,
     foreign_server_does_not_answer_for_its_datacenter: 0..2,
@@ -69,25 +71,51 @@ fn client_agent_keeps_its_own_instances() {
 fn leader_without_gossip_takes_no_host_out_of_dns() {
     World::run(&[(3, 2)], "", |world| {
         let leader = world.leader("dc1");
-        let others = world.others(&[leader]);
         world.network.block_port(leader, 8301);
-        for second in 0..70 {
-            sleep(1);
-            let answer = world.api(4).resolve("web.service.consul").unwrap();
-            let has_all = others.iter().all(|at| answer.addresses.contains(&world.hosts[*at].address));
-            assert!(has_all, "after {second} s: {answer:?}");
-        }
+        expect_lasting_instances(world, 4, &world.others(&[leader]));
         world.kill(3);
         world.wait_for_web(&[4], "dc1", &world.others(&[leader, 3]));
     });
 }
 
-/// Found by the seed 810529 of `random::faults`. Both remaining servers doubted their own gossip for five minutes.
-fn dead_server_leaves_dns_although_the_leader_reaches_only_a_client_agent() {
+/// The same applies if the leader still gossips with one of three client agents.
+fn leader_with_few_client_agents_takes_no_host_out_of_dns() {
+    World::run(&[(3, 3)], "", |world| {
+        let rack = [world.leader("dc1"), 3];
+        let others = world.others(&rack);
+        world.network.block_port_between(&rack, &others, 8301);
+        expect_lasting_instances(world, 4, &others);
+    });
+}
+
+/// Checks that the agent `asked` returns the instances of these hosts for 70 s.
+fn expect_lasting_instances(world: &World, asked: usize, hosts: &[usize]) {
+    for second in 0..70 {
+        sleep(1);
+        let answer = world.api(asked).resolve("web.service.consul").unwrap();
+        let has_all = hosts.iter().all(|at| answer.addresses.contains(&world.hosts[*at].address));
+        assert!(has_all, "after {second} s: {answer:?}");
+    }
+}
+
+/// Found by the seed 2701042048 of `random::faults`. The leader handed over to the server without gossip, which handed back.
+fn leader_that_reaches_most_client_agents_removes_a_dead_server() {
     World::run(&[(3, 1)], "", |world| {
         let leader = world.leader("dc1");
         world.network.block_port((leader + 1) % 3, 8301);
         world.switch_off(&[(leader + 2) % 3]);
+        world.deadline = Duration::from_secs(30);
+        world.wait_for_web(&[leader, 3], "dc1", &[leader, 3]);
+        assert!(!world.hosts[leader].log().contains("lets another one lead"));
+    });
+}
+
+/// Found by the seed 810529 of `random::faults`. Both remaining servers doubted their own gossip for five minutes.
+fn dead_server_leaves_dns_although_no_leader_reaches_most_client_agents() {
+    World::run(&[(3, 2)], "", |world| {
+        let leader = world.leader("dc1");
+        world.network.block_port((leader + 1) % 3, 8301);
+        world.switch_off(&[(leader + 2) % 3, 4]);
         world.wait_for_web(&[leader, 3], "dc1", &[leader, 3]);
     });
 }
