@@ -61,7 +61,8 @@ impl Failover {
         let is_knowable = must_fail_over && self.obstacle.is_none();
         self.knowable_since = is_knowable.then(|| self.knowable_since.unwrap_or(now));
         self.minority_since = is_in_minority(facts, at).then(|| self.minority_since.unwrap_or(now));
-        if is_dead || !sees(facts, at, host) || hears_false_failure(facts, at, host) {
+        let may_lack_key = model.may_miss_key(at) || model.may_miss_key(host);
+        if is_dead || !sees(facts, at, host) || hears_false_failure(facts, at, host) || may_lack_key {
             self.doubted_at = Some(now);
         }
 

@@ -354,8 +354,8 @@ impl Model {
         follow(&mut instance.knowable_since, now, is_judged && is_dead && obstacle.is_none());
         instance.dead_excuse = blindness.or(obstacle).or(instance.dead_excuse).filter(|_| !is_healthy);
 
-        let is_hidden =
-            facts.hosts[host].is_frozen || has_agent && is_neighbour && !facts.has_gossip(at, host);
+        let lacks_gossip = is_neighbour && !facts.has_gossip(at, host) || self.may_miss_key(host);
+        let is_hidden = facts.hosts[host].is_frozen || has_agent && lacks_gossip;
         instance.was_hidden = !is_healthy && (instance.was_hidden || is_hidden && !instance.is_gone);
         // An agent that has started after the death may forget it when it loses contact with the others.
         let has_seen_death = instance.dead_since.is_some_and(|death| self.starts[at] < death)
@@ -387,7 +387,7 @@ impl Model {
     }
 
     /// Returns whether the gossip keys may change while an agent cannot fetch them.
-    fn may_miss_key(&self, at: usize) -> bool {
+    pub fn may_miss_key(&self, at: usize) -> bool {
         let host = &self.facts.hosts[at];
         let servers = self.facts.majority(&host.datacenter);
         let has_good_path = host.has_good_network()
