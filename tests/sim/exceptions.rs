@@ -60,6 +60,7 @@ exceptions! {
     TwoSurvivors: KnownDefect("If all but two members die together, a dead one can stay in stale responses for up to 60 s."),
     ClientKeepsBlockedServer: KnownDefect("A client agent keeps a server that cannot open connections, so HTTP for another datacenter fails."),
     RedialsForOlderReplica: KnownDefect("If all servers restart with an older replica of an unreachable datacenter, up to 100 client agents connect every second."),
+    RedialsWithOldCertificate: KnownDefect("In a small datacenter, a client agent that loses large packets and so misses a rotation connects every second."),
 
     // Combinations that are left out. Their counts are seeds or skipped checks.
     RestoreNeedsPrimary: Choice("reference/backups.md", "A secondary datacenter needs a global token from the primary one"),

@@ -31,9 +31,9 @@ impl Dials {
     }
 
     /// The servers of the `losing` datacenters have lost data, and may have refused their agents.
-    pub fn check(&self, world: &World, losing: &[String], faults: &[Fault]) {
+    pub fn check(&self, world: &World, losing: &[String], faults: &[Fault], rotates: bool) {
         let secs = (now() - self.since) / 1000;
-        for host in world.hosts.iter().filter(|host| !host.is_server) {
+        for (at, host) in world.hosts.iter().enumerate().filter(|(_, host)| !host.is_server) {
             let count = tcp::dials(host.address) - self.counts.get(&host.address).unwrap_or(&0);
             let is_within = |rate: u64| count <= FIXED_MAX + rate * secs / 60;
             if is_within(PER_MINUTE_MAX) {
@@ -42,8 +42,12 @@ impl Dials {
             let servers = world.servers(&host.datacenter);
             let text = format!("{} has opened {count} connections to servers in {secs} s", host.name);
             assert!(is_within(PER_REFUSING_SERVER_MAX * servers.len() as u64), "{text}");
-            let is_excused =
-                || Exception::RedialsForOlderReplica.excuses(restart_in_outage(&servers, faults));
+            let is_hampered =
+                faults.iter().any(|fault| matches!(fault, Fault::LoseLargePackets(host) if *host == at));
+            let is_excused = || {
+                Exception::RedialsForOlderReplica.excuses(restart_in_outage(&servers, faults))
+                    || Exception::RedialsWithOldCertificate.excuses(rotates && is_hampered)
+            };
             assert!(!losing.is_empty() || is_excused(), "{text}");
         }
     }

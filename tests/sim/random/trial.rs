@@ -173,7 +173,7 @@ impl Trial<'_> {
             round.is_resting.store(false, Relaxed);
             self.heal(faults);
             round.using_deposed_primary.lock().unwrap().clear();
-            dials.check(self.world, &losing, faults);
+            dials.check(self.world, &losing, faults, self.setup.rotates);
             round.is_over.store(true, Relaxed);
         });
 
