@@ -67,8 +67,8 @@ struct Witnesses {
 struct Pinged {
     /// The members that count as responding.
     responding: BTreeSet<Key>,
-    /// Whether no member and too few witnesses have responded. A majority still follows this leader in Raft, so the
-    /// fault is in its own gossip.
+    /// Whether none of the checked members has responded, and too few witnesses have. A majority still follows this
+    /// leader in Raft, so the fault is in its own gossip.
     is_cut_off: bool,
 }
 
@@ -194,7 +194,7 @@ impl MemberSync {
         }
     }
 
-    /// Selects the witnesses. A leader that reaches most client agents would only hand over to a server that reaches fewer.
+    /// Selects the witnesses. If no voter responds, this server stays the leader as long as most client agents do.
     /// If it leads again soon after a handover, no other server has done better, so any living member suffices.
     fn witnesses(&self, term: &Term, members: &Members) -> Witnesses {
         let has_handed_over = lock(&self.0.handed_over_at).is_some_and(|at| now() < at + HANDOVER_INTERVAL);

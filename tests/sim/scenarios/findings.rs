@@ -78,7 +78,7 @@ fn leader_without_gossip_takes_no_host_out_of_dns() {
     });
 }
 
-/// The same applies if the leader still gossips with one of three client agents.
+/// A leader whose gossip reaches only one of three client agents, and no server, must also hand over.
 fn leader_with_few_client_agents_takes_no_host_out_of_dns() {
     World::run(&[(3, 3)], "", |world| {
         let rack = [world.leader("dc1"), 3];

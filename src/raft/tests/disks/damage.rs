@@ -115,7 +115,7 @@ async fn write_snapshots(settings: Settings, nodes: u16) -> Catalog {
         }
         // Writes do not wait for a snapshot, so the log may still be complete.
         let wait = raft.consensus.wait(Some(START_TIMEOUT));
-        wait.metrics(|it| it.purged.is_some(), "a log without its start").await.unwrap();
+        wait.metrics(|it| it.purged.is_some(), "the first purge of the log").await.unwrap();
         let catalog = Catalog::clone(&raft.catalog());
         raft.stop().await;
         catalog
