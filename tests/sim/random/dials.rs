@@ -45,7 +45,7 @@ impl Dials {
             let is_hampered =
                 faults.iter().any(|fault| matches!(fault, Fault::LoseLargePackets(host) if *host == at));
             let is_excused = || {
-                Exception::RedialsForOlderReplica.excuses(restart_in_outage(&servers, faults))
+                Exception::RedialsForOlderReplica.excuses(restart_in_outage(world, &servers, faults))
                     || Exception::RedialsWithOldCertificate.excuses(rotates && is_hampered)
             };
             assert!(!losing.is_empty() || is_excused(), "{text}");
@@ -53,8 +53,24 @@ impl Dials {
     }
 }
 
-/// Returns whether all these servers restart, while a second fault may keep them from the other datacenter.
-fn restart_in_outage(servers: &[usize], faults: &[Fault]) -> bool {
-    let [Fault::Restart(hosts) | Fault::ChangeAddress(hosts), _] = faults else { return false };
-    servers.iter().all(|server| hosts.contains(server))
+/// Returns whether all these servers restart, while a second fault keeps them from all servers of the other datacenter.
+fn restart_in_outage(world: &World, servers: &[usize], faults: &[Fault]) -> bool {
+    let [Fault::Restart(restarted) | Fault::ChangeAddress(restarted), second] = faults else { return false };
+    let mut remote = world.others(servers);
+    remote.retain(|at| world.hosts[*at].is_server);
+    let has_all = |hosts: &[usize], wanted: &[usize]| wanted.iter().all(|at| hosts.contains(at));
+    let is_unreachable = match second {
+        Fault::Cut { from, to, .. } => {
+            has_all(from, servers) && has_all(to, &remote) || has_all(from, &remote) && has_all(to, servers)
+        }
+        Fault::Kill(hosts) | Fault::SwitchOff(hosts) | Fault::LosePower(hosts) | Fault::Syncs(hosts, _) => {
+            has_all(hosts, &remote)
+        }
+        Fault::Freeze(at)
+        | Fault::BlockPort(at, _)
+        | Fault::NoDescriptors(at)
+        | Fault::LoseLargePackets(at) => remote == [*at],
+        _ => false,
+    };
+    has_all(restarted, servers) && is_unreachable
 }
