@@ -8,7 +8,7 @@ use crate::{
     simulator::links::links,
     site::{Site, addresses, servers, sleep, watch_closely, watch_name},
     support::{
-        DEADLINE, Finished, Folder, Process, jwt::Issuer, machine, run, run_with_input, system::thread,
+        DEADLINE, Finished, Folder, Process, jwt::Issuer, machine, poll, run, run_with_input, system::thread,
         try_request, wait_for,
     },
 };
@@ -381,8 +381,8 @@ fn certificate_from_a_server_that_missed_a_rotation_is_soon_replaced() {
     let outdated = wait_for("a certificate", || fs::read(&certificate).ok(), || ash.log());
     links().heal();
     wait_for("the rotation", || ash.log().contains("step=Done").then_some(()), || ash.log());
-    sleep(2);
-    assert!(fs::read(&certificate).unwrap() != outdated, "{}", ash.log());
+    let mut is_replaced = || fs::read(&certificate).unwrap() != outdated;
+    assert!(poll(Duration::from_secs(2), &mut is_replaced), "{}", ash.log());
 }
 
 fn rotation_continues_after_the_loss_of_its_command_and_its_leader() {
