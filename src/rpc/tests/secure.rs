@@ -136,6 +136,20 @@ async fn all_kinds_of_requests_work_over_tls() {
     running.stop().await;
 }
 
+#[tokio::test]
+async fn end_of_a_replica_connection_is_described_in_plain_words() {
+    let (authority, memory) = (Authority::new(), Memory::new());
+    let running = start(&memory, incoming(authority.identity(SERVER)), Limits::default());
+    let client = client_with_tls(&[running.address], Some(agent_tls(check_name(authority.identity(CLIENT)))));
+    let mut stream = client.replica(ReplicaRequest::default()).await.unwrap();
+    for _ in [1, 2] {
+        stream.next().await.unwrap();
+    }
+    running.stop().await;
+    let closed = Some(CallError::Broken("the server has closed the connection".into()));
+    assert_eq!(timeout(DEADLINE, stream.next()).await.unwrap().err(), closed);
+}
+
 /// `verify_incoming` is false, as during the switch to TLS.
 #[tokio::test]
 async fn server_accepts_connections_with_and_without_tls() {
