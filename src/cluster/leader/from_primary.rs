@@ -24,10 +24,12 @@ use super::{
 use crate::{
     datacenters::{datacenter::Datacenter, known::Datacenters},
     own_request::OwnRequest,
+    replica::RETENTION_TIME,
     tokens::{agent::AgentTokens, purpose::TokenPurpose},
 };
 use lictor_catalog::{
-    ACLS, Answer, AnyRecord, Command, Export, RecordKey, Row, Subscribe, Table, Text, Topic, Watcher,
+    ACLS, ANONYMOUS, Answer, AnyRecord, Catalog, Command, Export, RecordKey, Row, Subscribe, Table, Text,
+    Topic, Watcher,
 };
 use lictor_io::{backoff::Backoff, mutex::lock, problems::Code, supervisor::Job};
 use lictor_raft::encoded::{decode_export, row_bytes};
@@ -215,6 +217,12 @@ impl FromPrimary {
             *copied = Progress::default();
             return Ok(());
         }
+        if awaits_restore(&export, &term.catalog(), now()) {
+            let minutes = RETENTION_TIME.as_secs() / 60;
+            return Err(format!(
+                "it has lost its data: restore a snapshot there, or the copies here are deleted {minutes} minutes after its start"
+            ));
+        }
         write(term, self.name, &export).await?;
         self.set_copy_state(CopyState::Current);
         // A request with index 0 does not wait, but most tables may stay empty forever.
@@ -298,6 +306,21 @@ impl FromPrimary {
             self.intentions.send_replace(state);
         }
     }
+}
+
+/// Returns whether the primary datacenter has just replaced the one from which the ACLs were copied. Its empty tables would
+/// delete the tokens of the agents, and local tokens would lose their policies for good.
+///
+/// The anonymous token is as old as the ACLs of a datacenter, and every export with all records has it.
+fn awaits_restore(export: &Export, catalog: &Catalog, now: u64) -> bool {
+    let created_at = export.records.iter().find_map(|record| match record {
+        AnyRecord::AclTokens(token) if token.accessor == ANONYMOUS => Some(token.created_at),
+        _ => None,
+    });
+    let Some((created_at, copy)) = created_at.zip(catalog.token(ANONYMOUS)) else { return false };
+    created_at > copy.created_at
+        && Duration::from_nanos(now.abs_diff(created_at)) < RETENTION_TIME
+        && !export.difference(ACLS, catalog).0.is_empty()
 }
 
 /// Writes what differs from the tables with this name in several commands, so that each log entry stays small.

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::{
     site::sleep,
-    support::{security::ROOT, system::thread},
+    support::{run, security::ROOT, system::thread},
     world::{World, accessor, token},
 };
 
@@ -20,7 +20,57 @@ scenarios![
     client_agent_keeps_its_own_instances,
     foreign_server_does_not_answer_for_its_datacenter: 0..2,
     client_agent_does_not_write_to_a_foreign_server,
+    secondary_keeps_its_tokens_until_the_wiped_primary_is_restored,
+    secondary_follows_a_wiped_primary_without_a_restore_after_ten_minutes,
 ];
+
+const LOCAL_SECRET: &str = "00000000-0000-4000-8000-100000099997";
+
+/// Found by the seed 2701044256 of `random::faults`. The secondary datacenter deleted all copied tokens and policies.
+fn secondary_keeps_its_tokens_until_the_wiped_primary_is_restored() {
+    World::run(&[(1, 0), (1, 0)], "", |world| {
+        let snapshot = world.api(0).send_as(ROOT, "GET", "/v1/snapshot", b"").unwrap();
+        wipe_primary(world);
+        expect_lasting_instances(world, 1, &[1]);
+
+        world.restore(0, &snapshot);
+        world.wait("a policy", |world| world.api(0).put("/v1/acl/policy", r#"{"Name": "later"}"#));
+        world.deadline = Duration::from_secs(30);
+        world.wait("its copy", |world| world.api(1).get("/v1/acl/policy/name/later"));
+        assert_eq!(policies_of_local_token(world), Ok(1));
+    });
+}
+
+fn secondary_follows_a_wiped_primary_without_a_restore_after_ten_minutes() {
+    World::run(&[(1, 0), (1, 0)], "", |world| {
+        wipe_primary(world);
+        sleep(480);
+        assert_eq!(policies_of_local_token(world), Ok(1));
+        world.wait("the deletion", |world| match policies_of_local_token(world)? {
+            0 => Ok(()),
+            count => Err(format!("{count} policies")),
+        });
+    });
+}
+
+/// Gives dc2 a local token with a copied policy, and wipes the server of dc1. Returns once dc2 reports that.
+fn wipe_primary(world: &mut World) {
+    let policy = &world.token_of(0)["Policies"];
+    let local = token(LOCAL_SECRET, json!({"Local": true, "Policies": policy})).to_string();
+    world.api(1).put("/v1/acl/token", &local).unwrap();
+    world.kill(0);
+    world.wipe(0);
+    world.start(0);
+    world.wait("the problem", |world| {
+        let status = run(&mut world.cli(1, &["status"])).text();
+        if status.contains("lost its data") { Ok(()) } else { Err(status) }
+    });
+}
+
+fn policies_of_local_token(world: &World) -> Result<usize, String> {
+    let token = world.api(1).get(&format!("/v1/acl/token/{}", accessor(LOCAL_SECRET)))?;
+    Ok(token["Policies"].as_array().map_or(0, Vec::len))
+}
 
 /// Found by the seed 89 of `random::faults`. A client agent must recognize the refusal of the leader, also if a follower has passed it on.
 fn failed_instance_of_a_narrowed_token_leaves_dns_through_any_server() {
