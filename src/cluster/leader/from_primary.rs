@@ -318,7 +318,9 @@ fn awaits_restore(export: &Export, catalog: &Catalog, now: u64) -> bool {
         _ => None,
     });
     let Some((created_at, copy)) = created_at.zip(catalog.token(ANONYMOUS)) else { return false };
-    created_at > copy.created_at
+    // ACLs with a bootstrap of their own are not copies.
+    catalog.acl_reset_index().is_none_or(|index| index == 1)
+        && created_at > copy.created_at
         && Duration::from_nanos(now.abs_diff(created_at)) < RETENTION_TIME
         && !export.difference(ACLS, catalog).0.is_empty()
 }
