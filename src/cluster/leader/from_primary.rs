@@ -308,21 +308,22 @@ impl FromPrimary {
     }
 }
 
-/// Returns whether the primary datacenter has just replaced the one from which the ACLs were copied. Its empty tables would
-/// delete the tokens of the agents, and local tokens would lose their policies for good.
+/// Returns whether the primary datacenter has recently restarted without its data. Copying its empty tables would delete the
+/// tokens of the agents, and local tokens would lose their policies for good.
 ///
-/// The anonymous token is as old as the ACLs of a datacenter, and every export with all records has it.
+/// A new datacenter creates its anonymous token first, so the age of that token shows when the ACLs were created.
 fn awaits_restore(export: &Export, catalog: &Catalog, now: u64) -> bool {
     let created_at = export.records.iter().find_map(|record| match record {
         AnyRecord::AclTokens(token) if token.accessor == ANONYMOUS => Some(token.created_at),
         _ => None,
     });
     let Some((created_at, copy)) = created_at.zip(catalog.token(ANONYMOUS)) else { return false };
-    // ACLs with a bootstrap of their own are not copies.
-    catalog.acl_reset_index().is_none_or(|index| index == 1)
-        && created_at > copy.created_at
-        && Duration::from_nanos(now.abs_diff(created_at)) < RETENTION_TIME
-        && !export.difference(ACLS, catalog).0.is_empty()
+    // Copied tokens count as a bootstrap at index 1. A higher index means that the ACLs here have another origin.
+    let has_only_copies = catalog.acl_reset_index().is_none_or(|index| index == 1);
+    let is_new = created_at > copy.created_at;
+    let is_recent = Duration::from_nanos(now.abs_diff(created_at)) < RETENTION_TIME;
+    let deletes_copies = || !export.difference(ACLS, catalog).0.is_empty();
+    has_only_copies && is_new && is_recent && deletes_copies()
 }
 
 /// Writes what differs from the tables with this name in several commands, so that each log entry stays small.

@@ -53,7 +53,7 @@ fn secondary_follows_a_wiped_primary_without_a_restore_after_ten_minutes() {
     });
 }
 
-/// Gives dc2 a local token with a copied policy, and wipes the server of dc1. Returns once dc2 reports that.
+/// Gives dc2 a local token with a copied policy, and wipes the server of dc1. Returns once dc2 reports the loss of data.
 fn wipe_primary(world: &mut World) {
     let policy = &world.token_of(0)["Policies"];
     let local = token(LOCAL_SECRET, json!({"Local": true, "Policies": policy})).to_string();
