@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
-use super::fault::Fault;
+use super::{
+    fault::Fault,
+    tokens::{TokenFault, User},
+};
 use crate::{
     exceptions::Exception,
     simulator::{now, tcp},
@@ -21,6 +24,8 @@ const FIXED_MAX: u64 = 30;
 const PER_MINUTE_MAX: u64 = 20;
 /// Replaces that rate for each server that refuses the two replicas of an agent. In a small datacenter, both ask every second.
 const PER_REFUSING_SERVER_MAX: u64 = 160;
+/// Replaces it for each server that rejects the token of an agent. Both replicas ask every 10 s.
+const PER_REJECTING_SERVER_MAX: u64 = 12;
 
 impl Dials {
     pub fn read(world: &World) -> Dials {
@@ -44,9 +49,14 @@ impl Dials {
             assert!(is_within(PER_REFUSING_SERVER_MAX * servers.len() as u64), "{text}");
             let is_hampered =
                 faults.iter().any(|fault| matches!(fault, Fault::LoseLargePackets(host) if *host == at));
+            let is_rejected = faults.iter().any(|fault| {
+                matches!(fault, Fault::Token(TokenFault { user: User::Agent(host), is_deleted: true }) if *host == at)
+            });
             let is_excused = || {
                 Exception::RedialsForOlderReplica.excuses(restart_in_outage(world, &servers, faults))
                     || Exception::RedialsWithOldCertificate.excuses(rotates && is_hampered)
+                    || Exception::RedialsWithDeletedToken
+                        .excuses(is_rejected && is_within(PER_REJECTING_SERVER_MAX * servers.len() as u64))
             };
             assert!(!losing.is_empty() || is_excused(), "{text}");
         }

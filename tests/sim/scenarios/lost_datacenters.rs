@@ -1,6 +1,7 @@
 //! Follows "Replace all servers" in `docs/recovery.md`, with new addresses and several hosts in the other datacenter.
 
 use crate::{
+    exceptions::Exception,
     site::{Site, sleep},
     support::{Finished, Folder, run, wait_for},
 };
@@ -59,7 +60,15 @@ fn restore_primary(is_snapshot_older: bool) {
     run(&mut elm.init(&["-take-over"])).success();
     others[0].run(&["force-leave", &admin, "-wan", "oak.dc1"]).success();
     for server in &others[..3] {
-        server.run(&["join", &admin, "-wan", &elm.address.to_string()]).success();
+        let join = || server.run(&["join", &admin, "-wan", &elm.address.to_string()]);
+        let changes_keys = elm.keys("remote").len() > 1;
+        let attempt = join();
+        if Exception::JoinDuringNewKeys.excuses(changes_keys && !attempt.is_success()) {
+            sleep(5);
+            join().success();
+        } else {
+            attempt.success();
+        }
         sleep(fastrand::u64(..90));
     }
     if is_snapshot_older {
