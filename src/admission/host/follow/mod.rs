@@ -418,6 +418,9 @@ impl Follower {
             Ok((response, from)) => {
                 self.logged.clear();
                 self.adopt(response.clone(), *from, is_lost).await;
+                if is_lost && matches!(from, Some((_, Kind::Wan))) {
+                    self.join_neighbour(answers).await;
+                }
             }
             Err(NoSecrets::Refused(error)) if *error != self.logged => {
                 tracing::warn!(error, "cannot fetch the secrets of this host");
@@ -488,6 +491,18 @@ impl Follower {
         if is_new && former.secrets.is_none() {
             // The request for a certificate may have been refused, because the servers had another key.
             context.cluster.servers_changed();
+        }
+    }
+
+    /// Joins a server of this datacenter that has the same secrets. The primary datacenter names no member of this pool, and a
+    /// server without data may know none.
+    async fn join_neighbour(&mut self, mut answers: Vec<Answer>) {
+        let stored = self.fetcher.keeper.stored();
+        answers.retain(|answer| {
+            answer.is_no_news(&stored) && answer.is_known(&stored) && !answer.server.is_foreign
+        });
+        if let Ok((response, _)) = choose(&stored, &answers) {
+            self.join(Kind::Lan, response.member).await;
         }
     }
 
