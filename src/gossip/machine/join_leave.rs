@@ -14,6 +14,7 @@ use super::{
     maintenance::MAINTENANCE_INTERVAL, rejoin::Contacts, stream_requests::Purpose,
 };
 use crate::{
+    coordinates::CoordinateError,
     identity::{Id, key},
     member_table::{Entry, TWO_DATACENTERS},
     settings::{DATACENTER_ID, JournalEntry, Kind, Settings},
@@ -474,10 +475,13 @@ impl Machine {
         if !self.settings.coordinates {
             return;
         }
-        if self.coordinates.update(of.key, coordinate, took).is_err() {
-            self.counters.malformed.add(1);
-        } else if self.settings.kind == Kind::Wan {
-            self.other_coordinates.insert(of.key, coordinate.clone());
+        match self.coordinates.update(of.key, coordinate, took) {
+            Ok(()) if self.settings.kind == Kind::Wan => {
+                self.other_coordinates.insert(of.key, coordinate.clone());
+            }
+            // A long round trip comes from a pause, which is not the fault of the message.
+            Ok(()) | Err(CoordinateError::RoundTrip) => {}
+            Err(CoordinateError::Peer) => self.counters.malformed.add(1),
         }
     }
 }
