@@ -144,19 +144,22 @@ async fn diagnose(client: &Client, error: ReadError, output: &OutputFormat) -> O
             print(Layout::of_output().summary(&[("Servers", text)]))?;
         }
         (ReadError::Unreadable { cause: ClientError::Failed(_), .. }, Some(problem)) => {
-            let problems = [problem];
-            if output.is_json() {
-                print_json(json!({"Problems": problems}).to_string().as_bytes())?;
-            } else {
-                print(text::problems(&problems, Layout::of_output()))?;
-            }
+            print_problems(&[problem], output)?;
         }
         (ReadError::Unreadable { cause, problems }, _) => {
-            if !output.is_json() && problems.iter().any(Problem::is_fault) {
-                print(text::problems(&problems, Layout::of_output()))?;
+            if problems.iter().any(Problem::is_fault) {
+                print_problems(&problems, output)?;
             }
             return Err(Failure::new(format!("Error reading the status: {cause}")).unknown());
         }
     }
     Err(Failure::silent(FAILING))
+}
+
+fn print_problems(problems: &[Problem], output: &OutputFormat) -> Outcome {
+    if output.is_json() {
+        print_json(json!({"Problems": problems}).to_string().as_bytes())
+    } else {
+        print(text::problems(problems, Layout::of_output()))
+    }
 }
