@@ -1,6 +1,8 @@
 //! The rules for `lictor cert`. During the faults, a client with the first root accepts each certificate. Afterwards, each
 //! one is renewed, and all hosts trust the same root.
 
+use std::{process::Command, sync::atomic::Ordering::Relaxed};
+
 use fastrand::Rng;
 use serde_json::json;
 
@@ -14,6 +16,8 @@ use crate::{
 pub struct Renewals {
     /// The first client agent of each datacenter, with its `lictor cert renew`.
     hosts: Vec<(Files, Process)>,
+    /// The numbers of these hosts.
+    places: Vec<usize>,
     first_root: String,
 }
 
@@ -21,27 +25,22 @@ const SERVICE: &str = "web";
 
 impl Renewals {
     pub fn start(world: &mut World) -> Renewals {
-        let mut hosts = Vec::new();
+        let (mut hosts, mut places) = (Vec::new(), Vec::new());
         for datacenter in world.datacenters() {
             let at = world.clients(&datacenter)[0];
             let path = format!("/v1/acl/host/{datacenter}/{}", world.hosts[at].name);
             let body = json!({"Services": [SERVICE], "Add": true}).to_string();
             world.wait("a listed service", |world| world.api(0).put(&path, &body));
-            let command = |world: &World, words: &[&str]| {
-                let mut command = world.network.command(at, crate::support::LICTOR.as_ref());
-                command.arg("cert").args(words).env("LICTOR_DIR", &world.hosts[at].folder);
-                command
-            };
             for words in [&["issue", SERVICE][..], &["trust"]] {
                 world.wait("a certificate", |world| {
-                    let finished = run(&mut command(world, words));
+                    let finished = run(&mut command(world, at, words));
                     if finished.is_success() { Ok(()) } else { Err(finished.text()) }
                 });
             }
-            let renewal = Process::start(&mut command(world, &["renew", "-foreground"]));
-            hosts.push((Files::of(&world.hosts[at].folder), renewal));
+            hosts.push((Files::of(&world.hosts[at].folder), start_renewal(world, at)));
+            places.push(at);
         }
-        Renewals { first_root: hosts[0].0.roots(), hosts }
+        Renewals { first_root: hosts[0].0.roots(), hosts, places }
     }
 
     pub fn step(&self, random: &mut Rng) {
@@ -54,7 +53,13 @@ impl Renewals {
         self.hosts[random.usize(..self.hosts.len())].0.make_due(SERVICE);
     }
 
-    pub fn finish(&self, world: &mut World) {
+    pub fn finish(&mut self, world: &mut World) {
+        for ((_, renewal), at) in self.hosts.iter_mut().zip(&self.places) {
+            // The power can fail in the middle of a renewal. The next boot starts the program again.
+            if renewal.program.has_lost_power.load(Relaxed) {
+                *renewal = start_renewal(world, *at);
+            }
+        }
         let name = format!("{SERVICE}/cert.pem");
         for (files, renewal) in &self.hosts {
             let former = files.read(&name);
@@ -70,6 +75,16 @@ impl Renewals {
             });
         }
     }
+}
+
+fn command(world: &World, at: usize, words: &[&str]) -> Command {
+    let mut command = world.network.command(at, crate::support::LICTOR.as_ref());
+    command.arg("cert").args(words).env("LICTOR_DIR", &world.hosts[at].folder);
+    command
+}
+
+fn start_renewal(world: &World, at: usize) -> Process {
+    Process::start(&mut command(world, at, &["renew", "-foreground"]))
 }
 
 fn now_secs() -> i64 {
