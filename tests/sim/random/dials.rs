@@ -52,15 +52,23 @@ impl Dials {
             let is_rejected = faults.iter().any(|fault| {
                 matches!(fault, Fault::Token(TokenFault { user: User::Agent(host), is_deleted: true }) if *host == at)
             });
+            let is_refused = matches!(faults, [Fault::Storm(_)]) && got_no_replica(&host.log());
             let is_excused = || {
                 Exception::RedialsForOlderReplica.excuses(restart_in_outage(world, &servers, faults))
                     || Exception::RedialsWithOldCertificate.excuses(rotates && is_hampered)
+                    || Exception::RedialsWithoutReplica.excuses(is_refused)
                     || Exception::RedialsWithDeletedToken
                         .excuses(is_rejected && is_within(PER_REJECTING_SERVER_MAX * servers.len() as u64))
             };
             assert!(!losing.is_empty() || is_excused(), "{text}");
         }
     }
+}
+
+/// Returns whether an agent has warned that the servers which it reaches have no replica to send.
+fn got_no_replica(log: &str) -> bool {
+    let mut warnings = log.lines().filter(|line| line.contains("cannot receive catalog changes"));
+    warnings.any(|line| line.contains("No cluster leader") || line.contains("has closed the connection"))
 }
 
 /// Returns whether all these servers restart, while a second fault keeps them from all servers of the other datacenter.

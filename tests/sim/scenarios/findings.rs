@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::lost_datacenters::second_datacenter;
 use crate::{
-    site::sleep,
+    site::{Site, sleep},
     support::{run, security::ROOT, system::thread},
     world::{World, accessor, token},
 };
@@ -22,9 +23,39 @@ scenarios![
     client_agent_does_not_write_to_a_foreign_server,
     secondary_keeps_its_tokens_until_the_wiped_primary_is_restored,
     secondary_follows_a_wiped_primary_without_a_restore_after_ten_minutes,
+    wiped_first_server_of_a_secondary_datacenter_joins_the_server_that_calls: 0..2,
+    status_as_json_has_the_problems_of_an_agent_that_cannot_read_the_catalog,
 ];
 
 const LOCAL_SECRET: &str = "00000000-0000-4000-8000-100000099997";
+
+/// Found by the seed 2701045999 of `random::faults`. That server has no `retry_join`, and it ignored the calls of its neighbours.
+fn wiped_first_server_of_a_secondary_datacenter_joins_the_server_that_calls() {
+    let oak = Site::joined("oak", &[]);
+    let [mut far, fen, fig, bay] = second_datacenter(&oak);
+    sleep(30);
+    far.empty_data();
+    // Gossip does not try to reach a member that has left.
+    oak.wait_for_name("web.service.dc2.consul.", &[&fen, &fig, &bay]);
+    fen.run(&["force-leave", "-token", &oak.token("admin"), "far"]).success();
+    sleep(30);
+
+    far.restart();
+    oak.wait_for_name("web.service.dc2.consul.", &[&far, &fen, &fig, &bay]);
+}
+
+/// Found by the seed 2701045928 of `random::faults`. Only the text had them.
+fn status_as_json_has_the_problems_of_an_agent_that_cannot_read_the_catalog() {
+    World::run(&[(1, 1)], "", |world| {
+        world.kill(0);
+        sleep(60);
+        let output = run(&mut world.cli(1, &["status", "-format=json"]));
+        assert!(output.code == Some(2) && output.stderr.contains("Error reading the status"), "{output:?}");
+        let status: Value = serde_json::from_str(&output.stdout).expect("the problems as JSON");
+        let problems = status["Problems"].as_array().unwrap();
+        assert!(problems.iter().any(|problem| problem["Code"] == "catalog_lags"), "{status}");
+    });
+}
 
 /// Found by the seed 2701044256 of `random::faults`. The secondary datacenter deleted all copied tokens and policies.
 fn secondary_keeps_its_tokens_until_the_wiped_primary_is_restored() {
