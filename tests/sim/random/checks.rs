@@ -72,8 +72,12 @@ pub fn check_writes_with_role(world: &mut World, is_thorough: bool, role: Course
 }
 
 /// Checks that each agent knows which hosts live, or marks its responses as stale if it cannot know. If a fault of a token
-/// causes a wrong result, the status must say so.
-pub fn check_answers(world: &mut World, faults: &[Fault]) {
+/// causes a wrong result, the status must say so. With `changes_keys`, the gossip keys change during the faults.
+pub fn check_answers(world: &mut World, faults: &[Fault], changes_keys: bool) {
+    let without_key = faults.iter().find_map(|fault| match fault {
+        Fault::NoDescriptors(at) if changes_keys => Some(world.hosts[*at].address),
+        _ => None,
+    });
     let mut observers: Vec<Observer> = world.hosts.iter().map(|_| Observer::default()).collect();
     let start = now();
     world.wait("right answers", |world| {
@@ -93,9 +97,17 @@ pub fn check_answers(world: &mut World, faults: &[Fault]) {
                 return Ok(());
             }
             let checked = world.datacenters().iter().try_for_each(|datacenter| {
+                let judge = |answer: &Answer| {
+                    let result = check_answer(&facts, at, datacenter, answer);
+                    let Some(address) = without_key.filter(|_| result.is_err()) else { return result };
+                    let mut completed = answer.clone();
+                    completed.addresses.insert(address);
+                    let lacks_only_it = check_answer(&facts, at, datacenter, &completed).is_ok();
+                    if Exception::HostMissesNewKey.excuses(lacks_only_it) { Ok(()) } else { result }
+                };
                 let name = format!("web.service.{datacenter}.consul");
                 let answer = host.api.resolve(&name)?;
-                check_answer(&facts, at, datacenter, &answer)?;
+                judge(&answer)?;
                 compare_with_grpc(host.api, &name, &answer)?;
                 // The token of the test belongs to the primary datacenter.
                 if [datacenter, PRIMARY].iter().any(|name| !facts.can_write(at, name)) {
@@ -107,8 +119,7 @@ pub fn check_answers(world: &mut World, faults: &[Fault]) {
                     }
                     result => result?,
                 };
-                check_answer(&facts, at, datacenter, &instances)
-                    .map_err(|error| format!("over HTTP, {error}"))
+                judge(&instances).map_err(|error| format!("over HTTP, {error}"))
             });
             checked.map_err(|error| format!("{}: {error}", host.name))
         };

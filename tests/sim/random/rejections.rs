@@ -129,7 +129,7 @@ const CASES: &[Case] = &[
     }),
     ("waiting for right answers", |trial| {
         stop_instance_unnoticed(trial.world);
-        check_answers(trial.world, &[]);
+        check_answers(trial.world, &[], false);
     }),
     ("for dc1, expected {}", |trial| {
         // Without gossip, the leader still lists its own instance.

@@ -254,7 +254,7 @@ impl Trial<'_> {
             services::set_running(world.api(at), false);
         }
         check_writes(world, false);
-        check_answers(world, faults);
+        check_answers(world, faults, self.setup.removes_host || self.setup.rotates);
         reports::check_in_outage(world, faults);
         if self.setup.has_policy && !Exception::PolicyWithLostData.excuses(!keeps_secrets(world, faults)) {
             policy::check_in_fault(world);
@@ -288,7 +288,7 @@ impl Trial<'_> {
         check_members(world);
         check_https(world);
         reports::check_ended(world);
-        check_answers(world, &[]);
+        check_answers(world, &[], false);
         self.watch.set_suspensions(Vec::new());
         check_writes(world, false);
     }
