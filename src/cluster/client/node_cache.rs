@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::tokens::agent::AgentTokens;
 use lictor_catalog::{
-    COMMAND_VERSION, Catalog, Command, Key, NodeEntry, Register, RowKey, Service, Target, Text, fold,
+    COMMAND_VERSION, Catalog, Command, Key, NodeEntry, Register, RowKey, Secret, Service, Target, Text, fold,
 };
 use lictor_io::mutex::lock;
 use lictor_rpc as rpc;
@@ -168,6 +168,14 @@ impl NodeCache {
         }
         is_change
     }
+}
+
+/// Reads a node from another server, without a cache. `None` if that fails, or if there is no such node.
+pub async fn read_node(rpc: &rpc::Client, node: &Text, token: Secret) -> Option<Arc<NodeEntry>> {
+    let rows = rpc.node(node, &Bytes::new(), token).await.ok()??;
+    let (mut catalog, key) = (Catalog::default(), fold(node).into());
+    replace(&mut catalog, &key, rows);
+    catalog.node(&key).cloned()
 }
 
 /// Replaces the rows of a node in a catalog.

@@ -23,7 +23,7 @@ use super::{
     state::State,
     write_token::WriteToken,
 };
-use crate::{ClientAgent, Cluster, WriteError, affects_all_calls, now};
+use crate::{ClientAgent, Cluster, WriteError, affects_all_calls, client::node_cache::read_node, now};
 use lictor_catalog::{
     COMMAND_VERSION, Command, Key, NodeEntry, Reply, SERF_HEALTH, Service, Subscribe, Topic, WakeReason,
     Watcher, fold,
@@ -119,7 +119,16 @@ impl Registrations {
             // If a server responded, local changes can still be written.
             (scope, servers_reachable) = (Scope::Changed, !affects_all_calls(&error));
         }
-        let name = fold(&self.cluster.identity().node_name);
+        // A server with a full or hanging disk does not see what the leader has stored or removed. It therefore compares with
+        // the catalog of another server, and writes everything again.
+        let lags = scope == Scope::Everything && raft.is_some_and(|raft| raft.cannot_follow());
+        let node_name = &self.cluster.identity().node_name;
+        let stored_elsewhere = if lags && raft.is_some_and(|raft| !raft.is_leader()) {
+            read_node(self.cluster.rpc(), node_name, self.cluster.tokens().own()).await
+        } else {
+            None
+        };
+        let name = fold(node_name);
         let entry = match raft {
             Some(raft) => sync.own_writes.catalog(raft.catalog()).node(&name).cloned(),
             None => client.and_then(ClientAgent::own_node),
@@ -143,9 +152,8 @@ impl Registrations {
             let mut difference = |entry| {
                 anti_entropy::difference(&mut state.local, &node, entry, scope, tokens, version, now())
             };
-            let mut writes = difference(entry);
-            // A server with a full or hanging disk does not see what the leader has removed, so it writes everything again.
-            if scope == Scope::Everything && raft.is_some_and(|raft| raft.cannot_follow()) {
+            let mut writes = difference(stored_elsewhere.as_deref().or(entry));
+            if lags {
                 writes.extend(difference(None));
             }
             let is_complete = outcome == Outcome::Written && (scope == Scope::Everything || sync.is_current);

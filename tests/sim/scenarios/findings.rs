@@ -1,13 +1,13 @@
 //! Defects that random seeds have found. Each scenario has the course that its seed had.
 
-use std::time::Duration;
+use std::{fs, time::Duration};
 
 use serde_json::{Value, json};
 
 use super::lost_datacenters::second_datacenter;
 use crate::{
-    site::{Site, sleep},
-    support::{run, security::ROOT, system::thread},
+    site::{Site, addresses, servers, sleep},
+    support::{machine, run, security::ROOT, system::thread},
     world::{World, accessor, token},
 };
 
@@ -25,9 +25,30 @@ scenarios![
     secondary_follows_a_wiped_primary_without_a_restore_after_ten_minutes,
     wiped_first_server_of_a_secondary_datacenter_joins_the_server_that_calls: 0..2,
     status_as_json_has_the_problems_of_an_agent_that_cannot_read_the_catalog,
+    server_that_boots_with_a_full_disk_removes_what_only_the_others_have,
 ];
 
 const LOCAL_SECRET: &str = "00000000-0000-4000-8000-100000099997";
+
+/// Found by the seed 2095981711 of `random::reboot_beside_fault`. Its own catalog lacks the shutdown, and the service `job`.
+fn server_that_boots_with_a_full_disk_removes_what_only_the_others_have() {
+    let [oak, elm, mut yew] = servers();
+    let machine = machine(&yew.address.to_string());
+    machine.disk.set_free_bytes(Some(0));
+    sleep(10);
+    yew.define(&json!({"name": "job"}));
+    oak.wait_for_name("job.service.consul.", &[&yew]);
+    yew.run(&["maint", "-shutdown"]);
+    oak.wait_for_name("web.service.consul.", &[&oak, &elm]);
+    yew.stop();
+
+    machine.disk.boot();
+    fs::remove_file(yew.folder.join("job.json")).unwrap();
+    yew.restart();
+    sleep(10);
+    assert_eq!(oak.resolve("web.service.consul."), addresses(&[&oak, &elm, &yew]));
+    assert_eq!(oak.resolve("job.service.consul."), addresses(&[]));
+}
 
 /// Found by the seed 2701045999 of `random::faults`. That server has no `retry_join`, and it ignored the calls of its neighbours.
 fn wiped_first_server_of_a_secondary_datacenter_joins_the_server_that_calls() {
