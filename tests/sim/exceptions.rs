@@ -53,6 +53,7 @@ exceptions! {
     ClientLosesOtherDatacenter: Choice("dns.md", "Other queries are forwarded, and fail while `south` cannot be reached"),
     AuditLineNearCrash: Choice("reference/audit-lines.md", "The lines of its last requests are then missing"),
     UnsignedReport: Choice("outages.md", "Without signatures, only DNS and gRPC in the same datacenter follow a report"),
+    ReportOnlyRemoves: Choice("outages.md", "Such a report can only remove instances, because it bypasses access control"),
     DeniedWrite: Choice("reference/stale-responses.md", "Denied writes cause no report"),
     JoinNeedsTcp: Choice("reference/stale-responses.md", "An agent that starts gets its list of members over TCP"),
     HostMissesNewKey: Choice("reference/secrets.md", "A host that can open no connection to a server in that time counts as failed until it can"),

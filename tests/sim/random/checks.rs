@@ -74,10 +74,7 @@ pub fn check_writes_with_role(world: &mut World, is_thorough: bool, role: Course
 /// Checks that each agent knows which hosts live, or marks its responses as stale if it cannot know. If a fault of a token
 /// causes a wrong result, the status must say so. With `changes_keys`, the gossip keys change during the faults.
 pub fn check_answers(world: &mut World, faults: &[Fault], changes_keys: bool) {
-    let without_key = faults.iter().find_map(|fault| match fault {
-        Fault::NoDescriptors(at) if changes_keys => Some(world.hosts[*at].address),
-        _ => None,
-    });
+    let absence = faults.iter().find_map(|fault| allowed_absence(fault, faults, changes_keys));
     let mut observers: Vec<Observer> = world.hosts.iter().map(|_| Observer::default()).collect();
     let start = now();
     world.wait("right answers", |world| {
@@ -99,11 +96,13 @@ pub fn check_answers(world: &mut World, faults: &[Fault], changes_keys: bool) {
             let checked = world.datacenters().iter().try_for_each(|datacenter| {
                 let judge = |answer: &Answer| {
                     let result = check_answer(&facts, at, datacenter, answer);
-                    let Some(address) = without_key.filter(|_| result.is_err()) else { return result };
+                    let Some((absent, exception)) = absence.filter(|_| result.is_err()) else {
+                        return result;
+                    };
                     let mut completed = answer.clone();
-                    completed.addresses.insert(address);
+                    completed.addresses.insert(facts.hosts[absent].address);
                     let lacks_only_it = check_answer(&facts, at, datacenter, &completed).is_ok();
-                    if Exception::HostMissesNewKey.excuses(lacks_only_it) { Ok(()) } else { result }
+                    if exception.excuses(lacks_only_it) { Ok(()) } else { result }
                 };
                 let name = format!("web.service.{datacenter}.consul");
                 let answer = host.api.resolve(&name)?;
@@ -129,6 +128,18 @@ pub fn check_answers(world: &mut World, faults: &[Fault], changes_keys: bool) {
             threads.into_iter().try_for_each(|thread| thread.join().unwrap())
         })
     });
+}
+
+/// Returns the living host that one of the `faults` may keep out of the catalog, because it cannot connect to a server.
+fn allowed_absence(fault: &Fault, faults: &[Fault], changes_keys: bool) -> Option<(usize, Exception)> {
+    let boots = |at: usize| faults.iter().any(|other| matches!(other, Fault::Boot(host, _) if *host == at));
+    match *fault {
+        Fault::NoDescriptors(at) if changes_keys => Some((at, Exception::HostMissesNewKey)),
+        Fault::BlockPort(at, 8300) | Fault::LoseLargePackets(at) if boots(at) => {
+            Some((at, Exception::ReportOnlyRemoves))
+        }
+        _ => None,
+    }
 }
 
 /// Returns whether the requests of a client agent for another datacenter may fail, because one of its servers cannot open

@@ -52,7 +52,7 @@ impl Dials {
             let is_rejected = faults.iter().any(|fault| {
                 matches!(fault, Fault::Token(TokenFault { user: User::Agent(host), is_deleted: true }) if *host == at)
             });
-            let is_refused = matches!(faults, [Fault::Storm(_)]) && got_no_replica(&host.log());
+            let is_refused = got_no_replica(&host.log(), &servers, faults);
             let is_excused = || {
                 Exception::RedialsForOlderReplica.excuses(restart_in_outage(world, &servers, faults))
                     || Exception::RedialsWithOldCertificate.excuses(rotates && is_hampered)
@@ -65,10 +65,15 @@ impl Dials {
     }
 }
 
-/// Returns whether an agent has warned that the servers which it reaches have no replica to send.
-fn got_no_replica(log: &str) -> bool {
+/// Returns whether an agent has warned that it gets no replica, and a restart of one of its `servers` can be the reason.
+fn got_no_replica(log: &str, servers: &[usize], faults: &[Fault]) -> bool {
     let mut warnings = log.lines().filter(|line| line.contains("cannot receive catalog changes"));
-    warnings.any(|line| line.contains("No cluster leader") || line.contains("has closed the connection"))
+    match faults {
+        [Fault::Storm(_)] => warnings
+            .any(|line| line.contains("No cluster leader") || line.contains("has closed the connection")),
+        [Fault::Boot(at, _), ..] => servers.contains(at) && warnings.next().is_some(),
+        _ => false,
+    }
 }
 
 /// Returns whether all these servers restart, while a second fault keeps them from all servers of the other datacenter.

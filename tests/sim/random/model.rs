@@ -346,6 +346,7 @@ impl Model {
             gossip_obstacle(facts, at, host, has_agent, observer.store_obstacle).or(Exception::first([
                 (!has_agent && !self.has_witness(at, instance), Exception::NoWitness),
                 (self.uninformed.contains(&at), Exception::JoinNeedsTcp),
+                (self.may_have_split(&facts.hosts[at].datacenter), Exception::HostMissesNewKey),
                 (has_agent && instance.may_lack_write, Exception::WrittenFailure),
             ]))
         };
@@ -395,6 +396,14 @@ impl Model {
         self.has(Suspension::KeysChange)
             && !servers.is_empty()
             && (!has_good_path || host.lacks_connections || self.facts.reach(at) == Reach::None)
+    }
+
+    /// Returns whether the gossip keys may have changed while an agent of a datacenter was down, and no server can send them now.
+    fn may_have_split(&self, datacenter: &str) -> bool {
+        let facts = &self.facts;
+        self.has(Suspension::KeysChange)
+            && facts.agents(datacenter).any(|agent| self.starts[agent] > 0 && facts.hosts[agent].responds)
+            && !facts.servers(datacenter).any(|server| facts.hosts[server].responds)
     }
 
     fn has(&self, suspension: Suspension) -> bool {
