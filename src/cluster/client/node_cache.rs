@@ -173,7 +173,8 @@ impl NodeCache {
 /// Reads a node from another server, without a cache. `None` if that fails, or if there is no such node.
 pub async fn read_node(rpc: &rpc::Client, node: &Text, token: Secret) -> Option<Arc<NodeEntry>> {
     let rows = rpc.node(node, &Bytes::new(), token).await.ok()??;
-    let (mut catalog, key) = (Catalog::default(), fold(node).into());
+    let key: Key = fold(node).into();
+    let mut catalog = Catalog::default();
     replace(&mut catalog, &key, rows);
     catalog.node(&key).cloned()
 }
