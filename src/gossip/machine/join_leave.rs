@@ -479,7 +479,7 @@ impl Machine {
             Ok(()) if self.settings.kind == Kind::Wan => {
                 self.other_coordinates.insert(of.key, coordinate.clone());
             }
-            // A long round trip comes from a pause, which is not the fault of the message.
+            // The message is valid. The round trip was only too long, for example because this process was paused.
             Ok(()) | Err(CoordinateError::RoundTrip) => {}
             Err(CoordinateError::Peer) => self.counters.malformed.add(1),
         }

@@ -16,7 +16,7 @@ use crate::{
 pub struct Renewals {
     /// The first client agent of each datacenter, with its `lictor cert renew`.
     hosts: Vec<(Files, Process)>,
-    /// The numbers of these hosts.
+    /// The index of each of these hosts in `World::hosts`.
     places: Vec<usize>,
     first_root: String,
 }

@@ -24,7 +24,7 @@ const FIXED_MAX: u64 = 30;
 const PER_MINUTE_MAX: u64 = 20;
 /// Replaces that rate for each server that refuses the two replicas of an agent. In a small datacenter, both ask every second.
 const PER_REFUSING_SERVER_MAX: u64 = 160;
-/// Replaces it for each server that rejects the token of an agent. Both replicas ask every 10 s.
+/// Connections per minute to each server that rejects the token of an agent. Both replicas ask every 10 s.
 const PER_REJECTING_SERVER_MAX: u64 = 12;
 
 impl Dials {

@@ -346,7 +346,7 @@ impl Model {
             gossip_obstacle(facts, at, host, has_agent, observer.store_obstacle).or(Exception::first([
                 (!has_agent && !self.has_witness(at, instance), Exception::NoWitness),
                 (self.uninformed.contains(&at), Exception::JoinNeedsTcp),
-                (self.may_have_split(&facts.hosts[at].datacenter), Exception::HostMissesNewKey),
+                (self.may_have_mixed_keys(&facts.hosts[at].datacenter), Exception::HostMissesNewKey),
                 (has_agent && instance.may_lack_write, Exception::WrittenFailure),
             ]))
         };
@@ -399,7 +399,7 @@ impl Model {
     }
 
     /// Returns whether the gossip keys may have changed while an agent of a datacenter was down, and no server can send them now.
-    fn may_have_split(&self, datacenter: &str) -> bool {
+    fn may_have_mixed_keys(&self, datacenter: &str) -> bool {
         let facts = &self.facts;
         self.has(Suspension::KeysChange)
             && facts.agents(datacenter).any(|agent| self.starts[agent] > 0 && facts.hosts[agent].responds)

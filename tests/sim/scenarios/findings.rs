@@ -30,7 +30,8 @@ scenarios![
 
 const LOCAL_SECRET: &str = "00000000-0000-4000-8000-100000099997";
 
-/// Found by the seed 2095981711 of `random::reboot_beside_fault`. Its own catalog lacks the shutdown, and the service `job`.
+/// Found by the seed 2095981711 of `random::reboot_beside_fault`. The server cannot store its own writes, so after the
+/// boot it does not know that the catalog still has its shutdown check and the service `job`.
 fn server_that_boots_with_a_full_disk_removes_what_only_the_others_have() {
     let [oak, elm, mut yew] = servers();
     let machine = machine(&yew.address.to_string());
@@ -65,7 +66,7 @@ fn wiped_first_server_of_a_secondary_datacenter_joins_the_server_that_calls() {
     oak.wait_for_name("web.service.dc2.consul.", &[&far, &fen, &fig, &bay]);
 }
 
-/// Found by the seed 2701045928 of `random::faults`. Only the text had them.
+/// Found by the seed 2701045928 of `random::faults`. The problems were printed only in the text format.
 fn status_as_json_has_the_problems_of_an_agent_that_cannot_read_the_catalog() {
     World::run(&[(1, 1)], "", |world| {
         world.kill(0);

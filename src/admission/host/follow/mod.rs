@@ -494,8 +494,8 @@ impl Follower {
         }
     }
 
-    /// Joins a server of this datacenter that has the same secrets. The primary datacenter names no member of this pool, and a
-    /// server without data may know none.
+    /// Joins a server of this datacenter that has the same secrets. A wiped server may know no member of its LAN pool,
+    /// and the response of the primary datacenter has only a WAN address.
     async fn join_neighbour(&mut self, mut answers: Vec<Answer>) {
         let stored = self.fetcher.keeper.stored();
         answers.retain(|answer| {
