@@ -62,7 +62,7 @@ exceptions! {
     ClientKeepsBlockedServer: KnownDefect("A client agent keeps a server that cannot open connections, so HTTP for another datacenter fails."),
     RedialsForOlderReplica: KnownDefect("If all servers restart with an older replica of an unreachable datacenter, up to 100 client agents connect every second."),
     RedialsWithOldCertificate: KnownDefect("In a small datacenter, a client agent that loses large packets and so misses a rotation connects every second."),
-    RedialsWithoutReplica: KnownDefect("While servers that have restarted without a leader have no replica to send, up to 100 client agents connect every second."),
+    RedialsWithoutReplica: KnownDefect("While servers without a leader have no replica to send, or only an older one, up to 100 client agents connect every second."),
     RedialsWithDeletedToken: KnownDefect("A client agent whose token was deleted connects to every server every 10 s, once for each replica."),
     SecondDialInPause: KnownDefect("While three servers are paused, a client agent may open two connections to each of the other two."),
     JoinDuringNewKeys: KnownDefect("After a restore, `join -wan` fails for the seconds in which a server has a new gossip key but does not use it yet."),

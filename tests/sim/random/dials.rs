@@ -65,14 +65,14 @@ impl Dials {
     }
 }
 
-/// Returns whether an agent has warned that it gets no replica, and a restart of one of its `servers` can be the reason.
+/// Returns whether an agent has warned that it gets no replica, and a refusal of its `servers` can be the reason.
 fn got_no_replica(log: &str, servers: &[usize], faults: &[Fault]) -> bool {
     let mut warnings = log.lines().filter(|line| line.contains("cannot receive catalog changes"));
     match faults {
-        [Fault::Storm(_)] => warnings
+        // The warning has only the error of the last server that was asked.
+        [Fault::Boot(at, _), ..] if servers.contains(at) => warnings.next().is_some(),
+        _ => warnings
             .any(|line| line.contains("No cluster leader") || line.contains("has closed the connection")),
-        [Fault::Boot(at, _), ..] => servers.contains(at) && warnings.next().is_some(),
-        _ => false,
     }
 }
 
