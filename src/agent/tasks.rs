@@ -284,8 +284,8 @@ impl Shared {
             false => (dns::CatalogState::Forwarded, dns::UnknownDatacenters::Forwarded),
         };
         let freshness = Arc::new(dns::Freshness::new(state));
-        if let Some(raft) = self.cluster.raft() {
-            spawn_until(tasks, stop, freshness::follow(raft.clone(), freshness.clone()));
+        if let Some(server) = self.cluster.server() {
+            spawn_until(tasks, stop, freshness::follow(server.clone(), freshness.clone()));
         }
         if let Some(replica) = self.cluster.replica() {
             let (state, settings) = (replica.state(), self.settings.dns.clone());

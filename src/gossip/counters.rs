@@ -18,6 +18,8 @@ pub struct Counters {
     pub rejected_members: Counter,
     pub probes: Counter,
     pub probes_failed: Counter,
+    /// Responses to probes and to other pings.
+    pub acks: Counter,
     /// Probes that got a response over a stream, after their packets had got none.
     pub probes_by_stream: Counter,
     /// Suspicions that this member raised about others.

@@ -20,6 +20,8 @@ pub const MAX_STALE_MIN: Duration = Duration::from_secs(15);
 pub const LEADER_TRIAL_WAIT: Duration = Duration::from_secs(5);
 /// Time for which entries may wait while none is committed. The leader then hands over, whatever the cause is.
 pub const STALL_WAIT: Duration = Duration::from_secs(10);
+/// Time for which no member may respond to the gossip of the leader. It then hands over, and the catalog is stale.
+pub const GOSSIP_SILENCE_MAX: Duration = Duration::from_secs(8);
 
 // Reports by gossip.
 
@@ -82,6 +84,10 @@ const _: () = {
     assert!(
         fit_into(&[STALL_WAIT, notice, OUTAGE_MIN], PROMISE),
         "agents would believe a stalled leader for too long"
+    );
+    assert!(
+        fit_into(&[GOSSIP_SILENCE_MAX, REPLICA_LAG_MAX, DOUBT_DELAY], PROMISE),
+        "a leader without gossip would hand over too late"
     );
     assert!(fit_into(&[DOUBT_DELAY, notice], PROMISE), "a new leader would keep a dead host for too long");
 };

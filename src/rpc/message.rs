@@ -382,6 +382,9 @@ pub struct Description {
     /// `None` before 0.4.0, which sends it only on a separate request.
     #[doc(hidden)]
     pub report: Option<Report>,
+    /// Time for which no member has responded to its gossip. 0 before 0.4.0.
+    #[doc(hidden)]
+    pub gossip_silence_millis: u64,
 }
 
 /// The proxies that have an xDS stream to a server. A request contains only the version that the leader has.

@@ -29,6 +29,7 @@ pub async fn publish(
 ) {
     let (mut members, mut receiver) = (cluster.members(), Receiver::default());
     let agrees = cluster.supervisor().job(Code::GossipDisagrees);
+    let recorded = cluster.supervisor().job(Code::FailuresNotRecorded);
     let mut stale_at = now();
     loop {
         let current = members.borrow_and_update().clone();
@@ -55,7 +56,15 @@ pub async fn publish(
             // The time is limited, because the leader may never agree with the gossip of this server.
             stale_at = if is_stale { now() } else { stale_at };
             let awaits_leader = now() < stale_at + DOUBT_DELAY + WRITE_WAIT;
-            server.set_lacks_failures(awaits_leader && receiver.left_out().next().is_some());
+            let lacks_failures = awaits_leader && receiver.left_out().next().is_some();
+            server.set_lacks_failures(lacks_failures);
+            // Only the leader reports this, because all agents would do so at the same moment.
+            if lacks_failures && !is_stale && server.raft().is_leader() {
+                recorded.failed(format!("number of such hosts: {}", receiver.left_out().count()));
+                recorded.escalate();
+            } else {
+                recorded.succeeded();
+            }
         }
         match receiver.left_out().count() {
             count @ 1.. if state == CatalogState::Current => {
@@ -71,7 +80,12 @@ pub async fn publish(
             published.freshness.set_has_corrections(has_corrections);
         }
         drop(catalogs);
-        sleep(pause).await;
+        // An election can be shorter than the pause. The failed hosts that its stale responses leave out must not return.
+        let must_notice = state == CatalogState::Current && !receiver.is_idle() && receiver.sees_majority();
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = published.freshness.stale(), if must_notice => {}
+        }
         if receiver.is_idle() && members.changed().await.is_err() {
             // Gossip has ended.
             return;

@@ -11,13 +11,13 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use lictor_cluster::ReplicaState;
+use lictor_cluster::{ReplicaState, Server};
 use lictor_dns::{self as dns, CatalogState, Freshness};
 use lictor_io::{
     clock::next_round,
     health_timers::{MAX_STALE_MIN, REPLICA_LAG_MAX},
 };
-use lictor_raft::{Leadership, Raft};
+use lictor_raft::Leadership;
 
 /// Interval at which a server that catches up with its leader checks whether it is done.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -25,7 +25,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const LAG_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Updates `freshness` on a server.
-pub async fn follow(raft: Raft, freshness: Arc<Freshness>) {
+pub async fn follow(server: Arc<Server>, freshness: Arc<Freshness>) {
+    let raft = server.raft();
     let (mut leadership, mut follows_since) = (raft.leadership(), None);
     loop {
         let current = *leadership.borrow_and_update();
@@ -42,7 +43,9 @@ pub async fn follow(raft: Raft, freshness: Arc<Freshness>) {
             _ if lags => CatalogState::Forwarded,
             (false, _) => CatalogState::Incomplete,
             (true, false) => CatalogState::Stale,
-            (true, true) if raft.stuck_for().is_some() => CatalogState::Stale,
+            (true, true) if raft.stuck_for().is_some() || server.has_leader_without_gossip() => {
+                CatalogState::Stale
+            }
             (true, true) => CatalogState::Current,
         };
         if freshness.of_catalog() != state {

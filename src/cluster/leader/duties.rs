@@ -114,7 +114,8 @@ impl Duties {
         voters: VotersTask,
         acls: Option<AclSettings>,
     ) -> Duties {
-        let member_sync = MemberSync::new(own, mass_failure, suspicion, voters.pool.clone());
+        let member_sync =
+            MemberSync::new(own, mass_failure, suspicion, voters.pool.clone(), voters.poll.clone());
         let (node_id, datacenter, rpc) = (voters.node_id, voters.datacenter.clone(), voters.rpc.clone());
         Duties {
             member_sync,

@@ -19,11 +19,11 @@ use super::{
     member_reconciler::{MemberReconciler, Notice, Suspicion},
     term::Term,
 };
-use crate::clock::now;
+use crate::{clock::now, server::poll::Poll};
 use lictor_catalog::{Key, Subscribe, Topic, Watcher, fold};
 use lictor_gossip::{Members, Pool, Status};
 use lictor_io::{mutex::lock, task::SpawnBoxed};
-use lictor_raft::ProposeError;
+use lictor_raft::{ProposeError, ServerId};
 
 /// Interval at which all members are compared with the catalog, to revert changes by others.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -32,8 +32,10 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of commands that are written at the same time. They share one log entry.
 const BATCH_MAX: usize = 128;
 /// Shortest time between two attempts of a server to hand its leadership over, because its gossip is cut off. It keeps
-/// the servers from electing each other in turn if gossip is blocked for all of them.
+/// the servers from electing each other in turn.
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(300);
+/// A voter has working gossip if a member has responded to it in this time.
+const SUCCESSOR_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// Maximum number of members besides the voters that are pinged to test the gossip of this server.
 const WITNESSES_MAX: usize = 8;
 
@@ -45,6 +47,8 @@ struct Inner {
     own: Key,
     /// The gossip pool, through which members are pinged. Without it, no member responds.
     pool: Option<Pool>,
+    /// What the other servers say about themselves.
+    poll: Poll,
     reconciler: Mutex<MemberReconciler>,
     /// Notified when an operator has confirmed failures, or a member must be compared again.
     has_work: Notify,
@@ -82,12 +86,19 @@ enum SyncState {
 }
 
 impl MemberSync {
-    pub fn new(own: Member, detector: MassFailure, suspicion: Suspicion, pool: Option<Pool>) -> MemberSync {
+    pub fn new(
+        own: Member,
+        detector: MassFailure,
+        suspicion: Suspicion,
+        pool: Option<Pool>,
+        poll: Poll,
+    ) -> MemberSync {
         let (name, reconciler) =
             (fold(&own.name).into(), MemberReconciler::new(own, detector, suspicion, fastrand::u64(..)));
         MemberSync(Arc::new(Inner {
             own: name,
             pool,
+            poll,
             reconciler: Mutex::new(reconciler),
             has_work: Notify::new(),
             handed_over_at: Mutex::default(),
@@ -195,28 +206,38 @@ impl MemberSync {
     }
 
     /// Selects the witnesses. If no voter responds, this server stays the leader as long as most client agents do.
-    /// If it leads again soon after a handover, no other server has done better, so any living member suffices.
+    /// If no other server could do better, any living member suffices.
     fn witnesses(&self, term: &Term, members: &Members) -> Witnesses {
-        let has_handed_over = lock(&self.0.handed_over_at).is_some_and(|at| now() < at + HANDOVER_INTERVAL);
-        let others = members.iter().filter(|(key, member)| match has_handed_over {
+        let must_stay = self.successor(term).is_none();
+        let others = members.iter().filter(|(key, member)| match must_stay {
             true => **key != self.0.own && member.status.is_present(),
             false => !member.is_server() && member.status != Status::Left,
         });
         let others = Vec::from_iter(others.map(|(key, _)| key.clone()).take(WITNESSES_MAX));
-        let needed = if has_handed_over { 1 } else { others.len() / 2 + 1 };
+        let needed = if must_stay { 1 } else { others.len() / 2 + 1 };
         Witnesses { voters: term.other_voters(), others, needed }
     }
 
-    /// Lets another server lead, because this one cannot tell which members live.
-    fn hand_over(&self, term: &Term) {
-        let mut last = lock(&self.0.handed_over_at);
-        if last.is_none_or(|at| at + HANDOVER_INTERVAL <= now()) {
-            *last = Some(now());
-            tracing::warn!(
-                "the gossip of this server reaches no other server, so it lets another one lead; check port 8301"
-            );
-            term.hand_over();
+    /// Returns the voter with working gossip that has most of the log. `None` soon after a handover, which has not helped.
+    fn successor(&self, term: &Term) -> Option<ServerId> {
+        if lock(&self.0.handed_over_at).is_some_and(|at| now() < at + HANDOVER_INTERVAL) {
+            return None;
         }
+        let able = self.0.poll.all().into_iter().filter(|server| {
+            let has_gossip = Duration::from_millis(server.gossip_silence_millis) < SUCCESSOR_SILENCE_MAX;
+            has_gossip && !server.is_disk_full && term.is_voter(server.raft_id)
+        });
+        able.max_by_key(|server| server.last_log_index).map(|server| server.raft_id)
+    }
+
+    /// Lets a server with working gossip lead, because this one cannot know which members live.
+    pub(crate) fn hand_over(&self, term: &Term) {
+        let Some(successor) = self.successor(term) else { return };
+        *lock(&self.0.handed_over_at) = Some(now());
+        tracing::warn!(
+            "the gossip of this server reaches no other server, so it lets another one lead; check port 8301"
+        );
+        term.hand_over(successor);
     }
 
     fn pinged(&self, responding: &BTreeSet<Key>) {

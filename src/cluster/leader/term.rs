@@ -10,7 +10,7 @@ use lictor_io::{
     supervisor::{Job, Supervisor},
     task::spawn,
 };
-use lictor_raft::{Leadership, ProposeError, Raft};
+use lictor_raft::{Leadership, ProposeError, Raft, ServerId};
 
 /// One leadership of this server. Its commands are written in this term only, and never forwarded. A deposed leader
 /// therefore cannot end a session that was renewed at the new leader.
@@ -85,11 +85,15 @@ impl Term {
         others.map(|server| fold(&server.peer.name).into()).collect()
     }
 
+    pub(super) fn is_voter(&self, id: ServerId) -> bool {
+        self.raft.servers().iter().any(|server| server.votes && server.id == id)
+    }
+
     /// Begins to make another voter the leader. That ends the duties of this term, so it needs a task of its own.
-    pub(super) fn hand_over(&self) {
+    pub(super) fn hand_over(&self, to: ServerId) {
         let raft = self.raft.clone();
         spawn(async move {
-            if let Err(error) = raft.transfer_leadership(None).await {
+            if let Err(error) = raft.transfer_leadership(Some(to)).await {
                 tracing::warn!(error, "this server could not hand its leadership over");
             }
         });

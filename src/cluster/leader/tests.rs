@@ -169,7 +169,7 @@ fn member() -> Member {
 
 fn member_sync() -> MemberSync {
     let suspicion = Suspicion { multiplier: 4, probe_interval: Duration::from_secs(1) };
-    MemberSync::new(member(), MassFailure::default(), suspicion, None)
+    MemberSync::new(member(), MassFailure::default(), suspicion, None, Default::default())
 }
 
 /// Returns a catalog that contains only this server.

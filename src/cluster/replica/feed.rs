@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -80,6 +80,8 @@ struct Common {
     transfers: Transfers,
     /// See [`ReplicaEnd::lacks_failures`].
     lacks_failures: AtomicBool,
+    /// See [`Feed::set_age_min`].
+    age_millis_min: AtomicU64,
 }
 
 /// An agent that receives changes. Nothing happens for it while it does not read.
@@ -185,6 +187,11 @@ impl Feed {
     /// Sets [`ReplicaEnd::lacks_failures`] for this feed and those of all parts.
     pub(crate) fn set_lacks_failures(&self, lacks_failures: bool) {
         self.0.common.lacks_failures.store(lacks_failures, Ordering::Relaxed);
+    }
+
+    /// Makes the catalog count as at least this old, for this feed and those of all parts.
+    pub(crate) fn set_age_min(&self, age: Duration) {
+        self.0.common.age_millis_min.store(age.as_millis().try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// Returns the number of agents that receive changes.
@@ -346,7 +353,8 @@ impl Feed {
 
     /// Returns the time before which all confirmed writes are in the catalog.
     fn confirmed(&self) -> Option<Instant> {
-        Instant::now().checked_sub(self.0.source.age()?)
+        let age_min = Duration::from_millis(self.0.common.age_millis_min.load(Ordering::Relaxed));
+        Instant::now().checked_sub(self.0.source.age()?.max(age_min))
     }
 
     /// Returns whether a catalog that was confirmed at this time is stale.

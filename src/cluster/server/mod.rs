@@ -5,6 +5,7 @@
 //! - `bootstrap`, `bootstrap_task`: creation of a datacenter by several servers
 //! - `departure`, `operator`, `quorum`: changes of the leader and of the Raft configuration
 //! - `first_contact`: the pause of a server that may be an old image
+//! - `gossip_silence`: the handover and the stale catalog of a leader without gossip
 //! - `read_replica`: the warning of a read replica that votes
 //! - `share_events`: copies the events about destructive writes between the servers
 //! - `sign`, `signing`, `sign_limit`: the certificate authority of the service mesh
@@ -18,6 +19,7 @@ mod coordinates;
 pub(super) mod departure;
 mod doubtful_members;
 mod first_contact;
+mod gossip_silence;
 pub(super) mod health;
 mod invited_members;
 mod last_contacts;
@@ -128,6 +130,7 @@ pub struct Server {
     absences: Mutex<absences::Absences>,
     role_faults: Mutex<service_roles::FaultStarts>,
     drains: Mutex<Drains>,
+    gossip_silence: gossip_silence::GossipSilence,
     last_contacts: Mutex<last_contacts::LastContacts>,
     pub(super) write_durations: WriteDurations,
     row_counter: RowCounter,
@@ -222,6 +225,7 @@ impl Server {
             last_contacts: Mutex::default(),
             write_durations: WriteDurations::default(),
             row_counter: RowCounter::default(),
+            gossip_silence: Default::default(),
             signing: OnceLock::new(),
             raft,
             lanes,
@@ -255,6 +259,7 @@ impl Server {
         tasks.spawn_boxed(self.duties.clone().run(raft, leadership, members, ready, stop.clone()));
         tasks.spawn_boxed(self.clone().join_datacenter(stop.clone()));
         spawn_until(tasks, stop, self.clone().compare_with_others());
+        spawn_until(tasks, stop, self.clone().watch_gossip());
         spawn_until(tasks, stop, self.clone().follow_service_roles());
         spawn_until(tasks, stop, self.clone().share_events());
         spawn_until(tasks, stop, self.clone().identify());

@@ -38,6 +38,12 @@ impl Poll {
         lock(&self.0).remove(&server);
     }
 
+    /// Returns the last responses of all servers that still respond, without their problems.
+    pub fn all(&self) -> Vec<Description> {
+        let servers = Vec::from_iter(lock(&self.0).keys().copied());
+        servers.into_iter().filter_map(|server| self.last(server)).collect()
+    }
+
     /// Returns the last response of a server without its problems. Its clock is advanced to the present.
     pub fn last(&self, server: SocketAddr) -> Option<Description> {
         let (arrived, mut described) = lock(&self.0).get(&server)?.clone();

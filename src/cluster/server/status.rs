@@ -72,6 +72,7 @@ impl Server {
                 .tls
                 .as_ref()
                 .is_some_and(|tls| tls.has_expired_certificate()),
+            gossip_silence_millis: self.gossip_silence.own().as_millis() as u64,
             report: Some(self.report()),
             are_servers_healthy: summary.is_healthy,
             failure_tolerance: summary.failure_tolerance,

@@ -24,7 +24,7 @@ use lictor_rpc::Report;
 /// Time limit for a report. A server that takes longer counts as silent.
 const REPORT_WAIT: Duration = Duration::from_secs(2);
 /// Time without a leader from which a server may be cut off. An election is much shorter.
-const LEADER_WAIT: Duration = Duration::from_secs(4);
+pub(super) const LEADER_WAIT: Duration = Duration::from_secs(4);
 /// Maximum number of proxies that are asked to move after one survey. Each needs a new leaf at its next server.
 const MOVES_MAX: usize = 20;
 

@@ -85,9 +85,18 @@ impl Freshness {
 
     /// Waits until the catalog is no longer incomplete.
     pub async fn complete(&self) {
+        self.wait_until(|| self.get() != CatalogState::Incomplete).await;
+    }
+
+    /// Waits until the catalog is stale.
+    pub async fn stale(&self) {
+        self.wait_until(|| self.of_catalog() == CatalogState::Stale).await;
+    }
+
+    async fn wait_until(&self, condition: impl Fn() -> bool) {
         loop {
             let changed = self.changed.notified();
-            if self.get() != CatalogState::Incomplete {
+            if condition() {
                 return;
             }
             changed.await;

@@ -164,6 +164,7 @@ impl Machine {
     }
 
     pub(super) fn on_ack(&mut self, of: Id, number: u8, coordinate: Option<&Coordinate>, now: Instant) {
+        self.counters.acks.add(1);
         let Some(probe) = self.probe.as_mut().filter(|it| it.target == of && it.number == number) else {
             return;
         };

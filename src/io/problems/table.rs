@@ -218,11 +218,14 @@ table! {
     /// voting or non-voting server [is lost](../members.md#lost-servers). Or only two servers vote, and `bootstrap_expect` is
     /// not 2; the leader that has removed the third one names it. Or the disk of a server has hung for 10 s. Or the leader
     /// [cannot commit](membership.md#a-leader-that-cannot-commit) for 15 s, and no other server can replace it. Or a server is
-    /// [overloaded](../troubleshooting.md#overloaded-servers).
+    /// [overloaded](../troubleshooting.md#overloaded-servers). Or no member responds to the gossip of the leader.
     ServerUnhealthy = "server_unhealthy", Problem, is_counted: true {
         ServerNotAdded = "server_not_added",
             "this server is alive in gossip, but the leader cannot add it, so it does not vote",
             "test its port 8300, and make sure that it has the certificate of a server (`lictor tls cert create -server`)";
+        LeaderWithoutGossip = "leader_without_gossip",
+            "the gossip of the leader reaches no member, so it cannot know which hosts have failed, and DNS responses are stale",
+            "open the gossip port of the servers for TCP and UDP";
         OnlyTwoVoters = "only_two_voters",
             "only two servers vote",
             "add a third one";
@@ -443,6 +446,9 @@ table! {
         GossipDisagrees = "gossip_disagrees",
             "DNS on this agent leaves out hosts that have failed according to its gossip, but not according to the catalog",
             "compare `lictor members` here and on the leader, and check port 8301";
+        FailuresNotRecorded = "failures_not_recorded",
+            "gossip reports failed hosts, which the catalog still has as healthy, because a new leader waits 15 s before it records that",
+            "see `lictor members`";
         ZoneTransfersStalled = "zone_transfers_stalled",
             "secondary DNS servers receive no changes of the zone",
             "set lictor.dns.transfer on all servers, and give them a valid token for DNS";

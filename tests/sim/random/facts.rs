@@ -271,7 +271,11 @@ impl Facts {
         let are_all_linked =
             here.iter().all(|a| there.iter().all(|b| self.rpc[*a][*b] && self.wan_gossip[*a][*b]));
         let is_well = !self.majority_with(datacenter, HostFacts::is_well).is_empty();
-        if self.reach(at) == Reach::Full && are_all_linked && is_well { Reach::Full } else { Reach::Partial }
+        // A leader without gossip cannot know which hosts live, so its catalog is stale.
+        let has_gossip = there.len() == 1
+            || there.iter().any(|server| self.reached_members(*server).any(|it| it != *server));
+        let is_full = self.reach(at) == Reach::Full && are_all_linked && is_well && has_gossip;
+        if is_full { Reach::Full } else { Reach::Partial }
     }
 
     /// Returns whether changes in the catalog of a datacenter may arrive at an agent, from any server.

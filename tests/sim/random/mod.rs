@@ -67,6 +67,7 @@ scenarios![
     short_storm_in_one_datacenter: 0..4,
     mass_failure: 0..2,
     blocked_connections: 0..2,
+    blocked_gossip: 0..2,
     early_image: 0..3,
     single_server: small::SINGLE_SERVER_SEEDS,
     reboot_beside_fault: small::REBOOT_SEEDS,
@@ -136,6 +137,22 @@ fn blocked_connections() {
             &[Fault::BlockNewConnections(if seed().is_multiple_of(2) { leader } else { host })],
             random,
         );
+    });
+}
+
+/// The gossip of a leader is blocked while another host dies. Every second seed blocks that of a further server.
+fn blocked_gossip() {
+    let mut random = Rng::with_seed(seed());
+    Trial::run(&Setup::select(&mut random, TWO_DATACENTERS, true), |trial| {
+        let datacenter = [PRIMARY, "dc2"][random.usize(..2)];
+        let leader = trial.world.leader(datacenter);
+        let mut others = trial.world.agents(datacenter);
+        others.retain(|at| *at != leader);
+        random.shuffle(&mut others);
+        let mut faults = vec![Fault::SwitchOff(Vec::from_iter(others.pop())), Fault::BlockPort(leader, 8301)];
+        let server = others.into_iter().find(|at| trial.world.hosts[*at].is_server);
+        faults.extend(server.filter(|_| seed().is_multiple_of(2)).map(|at| Fault::BlockPort(at, 8301)));
+        trial.go_through(&faults, random);
     });
 }
 

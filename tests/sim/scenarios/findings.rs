@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use serde_json::{Value, json};
 
-use super::lost_datacenters::second_datacenter;
+use super::{blocked_gossip::expect_lasting_instances, lost_datacenters::second_datacenter};
 use crate::{
     site::{Site, addresses, servers, sleep},
     support::{machine, run, security::ROOT, system::thread},
@@ -13,10 +13,6 @@ use crate::{
 
 scenarios![
     server_that_starts_without_descriptors_joins_the_wan_pool,
-    leader_without_gossip_takes_no_host_out_of_dns,
-    leader_with_few_client_agents_takes_no_host_out_of_dns,
-    leader_that_reaches_most_client_agents_removes_a_dead_server: 0..3,
-    dead_server_leaves_dns_although_no_leader_reaches_most_client_agents,
     failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3,
     client_agent_keeps_its_own_instances,
     foreign_server_does_not_answer_for_its_datacenter: 0..2,
@@ -26,9 +22,30 @@ scenarios![
     wiped_first_server_of_a_secondary_datacenter_joins_the_server_that_calls: 0..2,
     status_as_json_has_the_problems_of_an_agent_that_cannot_read_the_catalog,
     server_that_boots_with_a_full_disk_removes_what_only_the_others_have,
+    status_fails_while_a_new_leader_waits_to_record_a_failure,
 ];
 
 const LOCAL_SECRET: &str = "00000000-0000-4000-8000-100000099997";
+
+/// Found by the seed 2701047556 of `random::faults`. The status was green for 15 s, although the host was known to be dead.
+fn status_fails_while_a_new_leader_waits_to_record_a_failure() {
+    World::run(&[(3, 2)], "", |world| {
+        world.kill(0);
+        world.kill(1);
+        world.switch_off(&[4]);
+        sleep(40);
+        world.start(0);
+        world.start(1);
+        world.leader("dc1");
+        sleep(8);
+        let status = |world: &World| run(&mut world.cli(3, &["status", "-format=json"]));
+        let waiting = status(world);
+        assert!(!waiting.is_success() && waiting.stdout.contains("failures_not_recorded"), "{waiting:?}");
+        sleep(15);
+        let recorded = status(world);
+        assert!(!recorded.is_success() && !recorded.stdout.contains("failures_not_recorded"), "{recorded:?}");
+    });
+}
 
 /// Found by the seed 2095981711 of `random::reboot_beside_fault`. The server cannot store its own writes, so after the
 /// boot it does not know that the catalog still has its shutdown check and the service `job`.
@@ -167,59 +184,6 @@ fn client_agent_keeps_its_own_instances() {
         sleep(10);
         let answer = world.api(1).resolve("web.service.consul").unwrap();
         assert!(answer.addresses.contains(&world.hosts[1].address), "{answer:?}");
-    });
-}
-
-/// With port 8301 blocked, the gossip of a leader reports all other members as failed. It must hand over, and not write that.
-fn leader_without_gossip_takes_no_host_out_of_dns() {
-    World::run(&[(3, 2)], "", |world| {
-        let leader = world.leader("dc1");
-        world.network.block_port(leader, 8301);
-        expect_lasting_instances(world, 4, &world.others(&[leader]));
-        world.kill(3);
-        world.wait_for_web(&[4], "dc1", &world.others(&[leader, 3]));
-    });
-}
-
-/// A leader whose gossip reaches only one of three client agents, and no server, must also hand over.
-fn leader_with_few_client_agents_takes_no_host_out_of_dns() {
-    World::run(&[(3, 3)], "", |world| {
-        let rack = [world.leader("dc1"), 3];
-        let others = world.others(&rack);
-        world.network.block_port_between(&rack, &others, 8301);
-        expect_lasting_instances(world, 4, &others);
-    });
-}
-
-/// Checks that the agent `asked` returns the instances of these hosts for 70 s.
-fn expect_lasting_instances(world: &World, asked: usize, hosts: &[usize]) {
-    for second in 0..70 {
-        sleep(1);
-        let answer = world.api(asked).resolve("web.service.consul").unwrap();
-        let has_all = hosts.iter().all(|at| answer.addresses.contains(&world.hosts[*at].address));
-        assert!(has_all, "after {second} s: {answer:?}");
-    }
-}
-
-/// Found by the seed 2701042048 of `random::faults`. The leader handed over to the server without gossip, which handed back.
-fn leader_that_reaches_most_client_agents_removes_a_dead_server() {
-    World::run(&[(3, 1)], "", |world| {
-        let leader = world.leader("dc1");
-        world.network.block_port((leader + 1) % 3, 8301);
-        world.switch_off(&[(leader + 2) % 3]);
-        world.deadline = Duration::from_secs(30);
-        world.wait_for_web(&[leader, 3], "dc1", &[leader, 3]);
-        assert!(!world.hosts[leader].log().contains("lets another one lead"));
-    });
-}
-
-/// Found by the seed 810529 of `random::faults`. Both remaining servers doubted their own gossip for five minutes.
-fn dead_server_leaves_dns_although_no_leader_reaches_most_client_agents() {
-    World::run(&[(3, 2)], "", |world| {
-        let leader = world.leader("dc1");
-        world.network.block_port((leader + 1) % 3, 8301);
-        world.switch_off(&[(leader + 2) % 3, 4]);
-        world.wait_for_web(&[leader, 3], "dc1", &[leader, 3]);
     });
 }
 

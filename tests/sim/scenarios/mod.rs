@@ -3,6 +3,7 @@
 mod audit;
 mod audit_trail;
 mod backups;
+mod blocked_gossip;
 mod broken_files;
 mod client;
 mod clones;
@@ -92,6 +93,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     audit::SCENARIOS,
     audit_trail::SCENARIOS,
     backups::SCENARIOS,
+    blocked_gossip::SCENARIOS,
     broken_files::SCENARIOS,
     client::SCENARIOS,
     clones::SCENARIOS,

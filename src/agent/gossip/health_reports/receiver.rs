@@ -85,7 +85,7 @@ impl Receiver {
     }
 
     /// Returns whether more than half of the members are alive.
-    fn sees_majority(&self) -> bool {
+    pub fn sees_majority(&self) -> bool {
         let alive = self.members.len() - self.failed.len();
         2 * alive > self.members.len() - self.left.len()
     }
