@@ -47,8 +47,11 @@ impl Dials {
             let servers = world.servers(&host.datacenter);
             let text = format!("{} has opened {count} connections to servers in {secs} s", host.name);
             assert!(is_within(PER_REFUSING_SERVER_MAX * servers.len() as u64), "{text}");
-            let is_hampered =
-                faults.iter().any(|fault| matches!(fault, Fault::LoseLargePackets(host) if *host == at));
+            let is_hampered = faults.iter().any(|fault| match fault {
+                Fault::LoseLargePackets(host) => *host == at,
+                Fault::Storm(_) => host.log().contains("a server rejects the certificate of this agent"),
+                _ => false,
+            });
             let is_rejected = faults.iter().any(|fault| {
                 matches!(fault, Fault::Token(TokenFault { user: User::Agent(host), is_deleted: true }) if *host == at)
             });

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::facts::{Facts, Place, Reach};
 use crate::{
+    exceptions::Exception,
     support::{
         Finished, LICTOR, piped, run,
         security::ROOT,
@@ -20,6 +21,8 @@ use crate::{
 
 const WRONG_MAX: Duration = Duration::from_secs(30);
 const HEALING_MAX: Duration = Duration::from_secs(60);
+/// An agent reports a shortage for 45 s, a server keeps that for 25 s, and the servers need some seconds to pass its end on.
+const KEPT_REPORT_MAX: Duration = Duration::from_secs(76);
 /// Shortest time between two runs of the command at one agent.
 const STATUS_PAUSE: Duration = Duration::from_secs(2);
 
@@ -72,10 +75,21 @@ pub fn check_green(world: &mut World) {
         if found.is_empty() {
             return Ok(());
         }
-        assert!(!is_late, "a minute after the faults, the status of these hosts is not green: {found:#?}");
+        let is_kept = healed_at.elapsed() <= KEPT_REPORT_MAX
+            && found.values().flatten().all(|complaint| is_shortage_of_client(world, complaint));
+        assert!(
+            !is_late || Exception::ReportAtFormerServer.excuses(is_kept),
+            "a minute after the faults, the status of these hosts is not green: {found:#?}"
+        );
         thread::park_timeout(STATUS_PAUSE);
         Err(format!("{found:?}"))
     });
+}
+
+fn is_shortage_of_client(world: &World, complaint: &str) -> bool {
+    let problem: Value = serde_json::from_str(complaint).unwrap_or_default();
+    problem["Code"] == "out_of_resources"
+        && world.hosts.iter().any(|host| !host.is_server && problem["Node"] == *host.name)
 }
 
 /// Checks that a server which has been dead for 30 s is named wherever the leader is reached, and that an agent which

@@ -128,7 +128,7 @@ fn responses_are_stale_while_no_server_has_gossip() {
         world.network.block_port(follower, 8301);
         world.switch_off(&[dead, 4]);
         sleep(LIMIT.as_secs());
-        let status = run(&mut world.cli(3, &["status", "-format=json"])).stdout;
+        let status = run(&mut world.cli(follower, &["status", "-format=json"])).stdout;
         assert!(status.contains("leader_without_gossip"), "{status}");
         for second in 0..60 {
             for at in asked {
