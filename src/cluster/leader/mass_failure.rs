@@ -53,6 +53,11 @@ impl MassFailure {
         self.percent == 0 || self.members_min == 0 || self.confirm_after.is_zero()
     }
 
+    /// Returns whether enough of these members can fail. The leader is one of them.
+    pub(super) fn is_possible(&self, members: usize) -> bool {
+        !self.is_off() && members > self.members_min
+    }
+
     /// Returns whether `failed` failures are a mass failure, if `alive` members are left.
     fn is_mass_failure(&self, failed: usize, alive: usize) -> bool {
         failed >= self.members_min && failed * 100 > (failed + alive) * self.percent as usize

@@ -49,6 +49,7 @@ struct Inner {
     pool: Option<Pool>,
     /// What the other servers say about themselves.
     poll: Poll,
+    mass_failure: MassFailure,
     reconciler: Mutex<MemberReconciler>,
     /// Notified when an operator has confirmed failures, or a member must be compared again.
     has_work: Notify,
@@ -99,6 +100,7 @@ impl MemberSync {
             own: name,
             pool,
             poll,
+            mass_failure: detector,
             reconciler: Mutex::new(reconciler),
             has_work: Notify::new(),
             handed_over_at: Mutex::default(),
@@ -122,6 +124,11 @@ impl MemberSync {
     /// Returns the lower-case names of members that do not respond but are not confirmed as failed.
     pub fn unconfirmed(&self) -> Vec<Key> {
         lock(&self.0.reconciler).unconfirmed()
+    }
+
+    /// Returns whether a pool with this number of members is large enough for a mass failure.
+    pub(crate) fn allows_mass_failure(&self, members: usize) -> bool {
+        self.0.mass_failure.is_possible(members)
     }
 
     /// Writes changes of the members to the catalog until `ended` is cancelled. `registered` is notified once this

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::{Server, poll::POLL_INTERVAL, survey_task::LEADER_WAIT};
 use crate::leader::Term;
 use lictor_catalog::fold_key;
-use lictor_gossip::Pool;
+use lictor_gossip::{Pool, Presence, Status};
 use lictor_io::{driver::Driver, health_timers::GOSSIP_SILENCE_MAX, mutex::lock, problems::Code};
 
 /// The times for which no member has responded to gossip, as of the last check.
@@ -56,7 +56,7 @@ impl Server {
                 led_at = Instant::now();
             }
             let before = std::mem::replace(&mut acks, pool.counters().acks.get());
-            // Only a leader shows that other voters live.
+            // Without a leader, the other voters may be dead.
             let is_outage = led_at.elapsed() >= LEADER_WAIT;
             let is_silent = acks == before
                 && !is_outage
@@ -78,20 +78,25 @@ impl Server {
         driver.run(check).await
     }
 
-    /// Returns whether there are other voters, and neither they nor some living members respond to a ping. Without other
-    /// voters, all members may just be dead.
+    /// Returns whether members should respond to a ping, and none does.
     async fn reaches_nobody(&self, pool: &Pool) -> bool {
+        let members = self.members.borrow().clone();
         let voters =
             self.raft.servers().into_iter().filter(|server| server.votes && server.id != self.raft.id());
         let mut pinged = BTreeSet::from_iter(voters.map(|voter| fold_key(&voter.peer.name)));
-        if pinged.is_empty() {
+        // Stale responses would leave out the hosts that the only voter keeps during a mass failure.
+        if pinged.is_empty() && self.duties.member_sync.allows_mass_failure(members.len()) {
             return false;
         }
-        let members = self.members.borrow().clone();
-        let living = members.iter().filter(|(_, member)| member.status.is_present());
-        pinged.extend(fastrand::choose_multiple(living.map(|(key, _)| key.clone()), PINGED_MEMBERS_MAX));
-        pinged.remove(&fold_key(&self.identity.node_name));
-        !join_all(pinged.into_iter().map(|member| pool.ping(member))).await.contains(&true)
+        let own = fold_key(&self.identity.node_name);
+        let running = members.iter().filter(|(key, member)| {
+            **key != own
+                && member.status == Status::Alive
+                && Presence::of(&member.tags) != Some(Presence::Restarting)
+        });
+        pinged.extend(fastrand::choose_multiple(running.map(|(key, _)| key.clone()), PINGED_MEMBERS_MAX));
+        let outcomes = join_all(pinged.into_iter().map(|member| pool.ping(member))).await;
+        !outcomes.is_empty() && !outcomes.contains(&true)
     }
 
     fn follow_silence_of_leader(&self) {

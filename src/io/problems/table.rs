@@ -225,7 +225,7 @@ table! {
             "test its port 8300, and make sure that it has the certificate of a server (`lictor tls cert create -server`)";
         LeaderWithoutGossip = "leader_without_gossip",
             "the gossip of the leader reaches no member, so it cannot know which hosts have failed, and DNS responses are stale",
-            "open the gossip port of the servers for TCP and UDP";
+            "if other hosts are running, open the gossip port of the servers for TCP and UDP";
         OnlyTwoVoters = "only_two_voters",
             "only two servers vote",
             "add a third one";

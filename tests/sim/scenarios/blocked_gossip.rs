@@ -20,6 +20,8 @@ scenarios![
     leader_without_gossip_hands_over_to_the_server_that_has_it: 0..2,
     dead_host_does_not_return_after_the_handover: 0..2,
     responses_are_stale_while_no_server_has_gossip,
+    only_server_is_stale_until_it_has_declared_its_silent_members_failed,
+    only_server_keeps_the_hosts_of_a_mass_failure,
     leader_that_reaches_one_server_keeps_leading_after_many_deaths: 0..2,
 ];
 
@@ -142,6 +144,27 @@ fn responses_are_stale_while_no_server_has_gossip() {
 
         world.network.heal();
         world.wait_for_web(&asked, "dc1", &[leader, follower, 3]);
+    });
+}
+
+/// Gossip alone can need more than 30 s, because it gets no confirmation of its suspicions.
+fn only_server_is_stale_until_it_has_declared_its_silent_members_failed() {
+    World::run(&[(1, 4)], "", |world| {
+        world.switch_off(&world.others(&[0]));
+        sleep(15);
+        for second in 15..70 {
+            let answer = world.api(0).resolve("web.service.consul").unwrap();
+            assert!(answer.is_stale || answer.addresses.len() == 1, "after {second} s: {answer:?}");
+            sleep(1);
+        }
+        world.wait_for_web(&[0], "dc1", &[0]);
+    });
+}
+
+fn only_server_keeps_the_hosts_of_a_mass_failure() {
+    World::run(&[(1, 10)], "dns_config { udp_answer_limit = 20, a_record_limit = 20 }", |world| {
+        world.network.block_port(0, 8301);
+        expect_lasting_instances(world, 0, &world.all());
     });
 }
 
