@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use crate::{
+    api::Api,
     simulator::seed,
-    site::sleep,
+    site::{Site, sleep},
     support::{
         run,
         system::{Instant, thread},
@@ -22,6 +23,8 @@ scenarios![
     responses_are_stale_while_no_server_has_gossip,
     only_server_is_stale_until_it_has_declared_its_silent_members_failed,
     only_server_keeps_the_hosts_of_a_mass_failure,
+    only_server_is_current_while_its_only_client_agent_restarts,
+    survivor_of_an_outage_does_not_doubt_its_gossip: 8..16,
     leader_that_reaches_one_server_keeps_leading_after_many_deaths: 0..2,
 ];
 
@@ -165,6 +168,39 @@ fn only_server_keeps_the_hosts_of_a_mass_failure() {
     World::run(&[(1, 10)], "dns_config { udp_answer_limit = 20, a_record_limit = 20 }", |world| {
         world.network.block_port(0, 8301);
         expect_lasting_instances(world, 0, &world.all());
+    });
+}
+
+fn only_server_is_current_while_its_only_client_agent_restarts() {
+    let oak = Site::joined("oak", &[]);
+    let mut ash = Site::joined("ash", &[&oak.invite(&[])]);
+    sleep(10);
+    ash.stop();
+    for second in 0..14 {
+        sleep(1);
+        let answer = Api(oak.address).resolve("web.service.consul").unwrap();
+        assert!(!answer.is_stale && answer.addresses.len() == 2, "after {second} s: {answer:?}");
+    }
+}
+
+/// No member has responded to it for a long time, because all were dead.
+fn survivor_of_an_outage_does_not_doubt_its_gossip() {
+    World::run(&[(3, 0)], "", |world| {
+        world.kill(1);
+        world.switch_off(&[2]);
+        // The seeds start the server at different moments of the survivor's pings.
+        thread::park_timeout(Duration::from_millis(60_000 + seed() % 8 * 250));
+        world.start(1);
+        world.leader("dc1");
+        sleep(1);
+        for tenth in 11..60 {
+            thread::park_timeout(Duration::from_millis(100));
+            for at in [0, 1] {
+                // Responses that leave out the dead server are stale for another reason.
+                let answer = world.api(at).resolve("dc1-s1.node.consul").unwrap();
+                assert!(!answer.is_stale, "host {at} after {tenth}00 ms: {answer:?}");
+            }
+        }
     });
 }
 
