@@ -134,7 +134,8 @@ pub fn can_forward(before: &Facts, facts: &Facts, at: usize, datacenter: &str) -
         && running().all(|server| facts.hosts[server].datacenter != *own || facts.has_rpc(at, server))
 }
 
-/// Returns whether an agent and one other member are all that is left of at least six. They then probe the dead ones slowly.
+/// Returns whether an agent and one other member are all that is left of at least six. They then probe the dead ones slowly,
+/// and may send all copies of a report to them.
 pub fn is_one_of_two_survivors(facts: &Facts, at: usize) -> bool {
     facts.reached_members(at).count() == 2 && facts.agents(&facts.hosts[at].datacenter).count() >= 6
 }

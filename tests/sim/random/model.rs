@@ -567,8 +567,8 @@ impl Model {
                 instance.is_gone = false;
                 *instance.dead_excuse.insert(Exception::LastResort)
             } else {
-                let probes_slowly = is_neighbour && !has_agent && is_one_of_two_survivors(facts, at);
-                instance.excuse_presence(now, *address, answer.is_stale, may_be_older, probes_slowly)?
+                let learns_slowly = is_neighbour && is_one_of_two_survivors(facts, at);
+                instance.excuse_presence(now, *address, answer.is_stale, may_be_older, learns_slowly)?
             });
         }
         // An answer counts once for each exception that it needs.
@@ -643,7 +643,7 @@ impl Instance {
         address: Ipv4Addr,
         is_stale: bool,
         may_be_older: bool,
-        probes_slowly: bool,
+        learns_slowly: bool,
     ) -> Result<Exception, Violation> {
         // A lagging server that loses its leader has only its own catalog, and must say so.
         let lacks_mark = self.return_excuse == Some(Exception::NoWorkingServers) && !is_stale;
@@ -651,7 +651,7 @@ impl Instance {
             return Err(Violation::BringsBack(address));
         }
         if has_lasted(self.knowable_since, now, LIMIT) {
-            let is_only_late = probes_slowly && is_stale && !has_lasted(self.knowable_since, now, 2 * LIMIT);
+            let is_only_late = learns_slowly && is_stale && !has_lasted(self.knowable_since, now, 2 * LIMIT);
             return is_only_late.then_some(Exception::TwoSurvivors).ok_or(Violation::KeepsDead(address));
         }
         if self.is_gone {
