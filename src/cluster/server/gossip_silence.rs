@@ -84,8 +84,9 @@ impl Server {
         let voters =
             self.raft.servers().into_iter().filter(|server| server.votes && server.id != self.raft.id());
         let mut pinged = BTreeSet::from_iter(voters.map(|voter| fold_key(&voter.peer.name)));
+        let size = members.values().filter(|member| member.status != Status::Left).count();
         // Stale responses would leave out the hosts that the only voter keeps during a mass failure.
-        if pinged.is_empty() && self.duties.member_sync.allows_mass_failure(members.len()) {
+        if pinged.is_empty() && self.duties.member_sync.allows_mass_failure(size) {
             return false;
         }
         let own = fold_key(&self.identity.node_name);

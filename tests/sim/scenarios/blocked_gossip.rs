@@ -152,8 +152,14 @@ fn responses_are_stale_while_no_server_has_gossip() {
 
 /// Gossip alone can need more than 30 s, because it gets no confirmation of its suspicions.
 fn only_server_is_stale_until_it_has_declared_its_silent_members_failed() {
-    World::run(&[(1, 4)], "", |world| {
-        world.switch_off(&world.others(&[0]));
+    World::run(&[(1, 10)], "", |world| {
+        // Members that have left cannot be part of a mass failure.
+        (5..11).for_each(|at| world.kill(at));
+        world.wait_for_web(&[0], "dc1", &[0, 1, 2, 3, 4]);
+        for host in &world.hosts[5..] {
+            world.api(0).put(&format!("/v1/agent/force-leave/{}", host.name), "").unwrap();
+        }
+        world.switch_off(&[1, 2, 3, 4]);
         sleep(15);
         for second in 15..70 {
             let answer = world.api(0).resolve("web.service.consul").unwrap();
