@@ -20,7 +20,7 @@ pub const MAX_STALE_MIN: Duration = Duration::from_secs(15);
 pub const LEADER_TRIAL_WAIT: Duration = Duration::from_secs(5);
 /// Time for which entries may wait while none is committed. The leader then hands over, whatever the cause is.
 pub const STALL_WAIT: Duration = Duration::from_secs(10);
-/// Time for which no member may respond to the gossip of the leader. It then hands over, and the catalog is stale.
+/// A leader whose gossip gets no response for this long hands over. Until it has, the catalog is stale.
 pub const GOSSIP_SILENCE_MAX: Duration = Duration::from_secs(8);
 
 // Reports by gossip.

@@ -58,7 +58,7 @@ pub async fn publish(
             let awaits_leader = now() < stale_at + DOUBT_DELAY + WRITE_WAIT;
             let lacks_failures = awaits_leader && receiver.left_out().next().is_some();
             server.set_lacks_failures(lacks_failures);
-            // Only the leader reports this, because all agents would do so at the same moment.
+            // Only the leader reports this. Otherwise every agent would send the same problem at once.
             if lacks_failures && !is_stale && server.raft().is_leader() {
                 recorded.failed(format!("number of such hosts: {}", receiver.left_out().count()));
                 recorded.escalate();

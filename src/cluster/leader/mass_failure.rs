@@ -53,7 +53,7 @@ impl MassFailure {
         self.percent == 0 || self.members_min == 0 || self.confirm_after.is_zero()
     }
 
-    /// Returns whether enough of these members can fail. The leader is one of them.
+    /// Returns whether a pool is large enough for a mass failure. `members` includes the leader.
     pub(super) fn is_possible(&self, members: usize) -> bool {
         !self.is_off() && members > self.members_min
     }

@@ -47,7 +47,7 @@ struct Inner {
     own: Key,
     /// The gossip pool, through which members are pinged. Without it, no member responds.
     pool: Option<Pool>,
-    /// What the other servers say about themselves.
+    /// The latest descriptions of the other servers, from which a successor is chosen.
     poll: Poll,
     mass_failure: MassFailure,
     reconciler: Mutex<MemberReconciler>,
@@ -213,7 +213,7 @@ impl MemberSync {
     }
 
     /// Selects the witnesses. If no voter responds, this server stays the leader as long as most client agents do.
-    /// If no other server could do better, any living member suffices.
+    /// Without a successor, a response from any living member suffices.
     fn witnesses(&self, term: &Term, members: &Members) -> Witnesses {
         let must_stay = self.successor(term).is_none();
         let others = members.iter().filter(|(key, member)| match must_stay {
@@ -225,7 +225,8 @@ impl MemberSync {
         Witnesses { voters: term.other_voters(), others, needed }
     }
 
-    /// Returns the voter with working gossip that has most of the log. `None` soon after a handover, which has not helped.
+    /// Returns the most up-to-date voter with working gossip and free disk space. `None` if there is none, or if this
+    /// server has tried to hand over within [`HANDOVER_INTERVAL`].
     fn successor(&self, term: &Term) -> Option<ServerId> {
         if lock(&self.0.handed_over_at).is_some_and(|at| now() < at + HANDOVER_INTERVAL) {
             return None;

@@ -1,7 +1,7 @@
 //! Notices that no member responds to the gossip of this server, for example because a firewall blocks its port.
 //!
-//! Such a leader still commits, but cannot know which hosts live. So it hands over to a server whose gossip works. Until
-//! then, the catalog counts as stale on all servers, and so do its replicas.
+//! A leader without gossip still commits, but cannot detect failed hosts. So it hands over to a server whose gossip works.
+//! Until then, the catalog counts as stale on all servers, and so do its replicas.
 
 use std::{
     collections::BTreeSet,
@@ -18,7 +18,7 @@ use lictor_catalog::fold_key;
 use lictor_gossip::{Pool, Presence, Status};
 use lictor_io::{driver::Driver, health_timers::GOSSIP_SILENCE_MAX, mutex::lock, problems::Code};
 
-/// The times for which no member has responded to gossip, as of the last check.
+/// How long this server and the leader have had no response to their gossip, as of the last check.
 #[derive(Default)]
 pub(super) struct GossipSilence {
     own: Mutex<Duration>,
@@ -26,7 +26,7 @@ pub(super) struct GossipSilence {
     of_leader: Mutex<Duration>,
 }
 
-/// Silence after which a server pings other members. Its probes also fail if they hit only dead ones.
+/// Silence after which a server pings other members. Failed probes prove little, because their targets may be dead.
 const PING_AFTER: Duration = Duration::from_secs(3);
 /// Maximum number of members besides the voters that are pinged.
 const PINGED_MEMBERS_MAX: usize = 8;
@@ -56,7 +56,7 @@ impl Server {
                 led_at = Instant::now();
             }
             let before = std::mem::replace(&mut acks, pool.counters().acks.get());
-            // Without a leader, the other voters may be dead.
+            // Silence does not count without a leader, because the other voters may really be dead.
             let is_outage = led_at.elapsed() >= LEADER_WAIT;
             let is_silent = acks == before
                 && !is_outage
@@ -78,14 +78,14 @@ impl Server {
         driver.run(check).await
     }
 
-    /// Returns whether members should respond to a ping, and none does.
+    /// Pings the other voters and some living members. Returns true if at least one was pinged and none has responded.
     async fn reaches_nobody(&self, pool: &Pool) -> bool {
         let members = self.members.borrow().clone();
         let voters =
             self.raft.servers().into_iter().filter(|server| server.votes && server.id != self.raft.id());
         let mut pinged = BTreeSet::from_iter(voters.map(|voter| fold_key(&voter.peer.name)));
         let size = members.values().filter(|member| member.status != Status::Left).count();
-        // Stale responses would leave out the hosts that the only voter keeps during a mass failure.
+        // The only voter must keep the hosts of a mass failure in DNS, and stale responses would leave them out.
         if pinged.is_empty() && self.duties.member_sync.allows_mass_failure(size) {
             return false;
         }

@@ -21,7 +21,7 @@ use crate::{
 
 const WRONG_MAX: Duration = Duration::from_secs(30);
 const HEALING_MAX: Duration = Duration::from_secs(60);
-/// An agent reports a shortage for 45 s, a server keeps that for 25 s, and the servers need some seconds to pass its end on.
+/// An agent reports a shortage for 45 s, and its former server keeps that report for 25 s. The other servers lag by some seconds.
 const KEPT_REPORT_MAX: Duration = Duration::from_secs(76);
 /// Shortest time between two runs of the command at one agent.
 const STATUS_PAUSE: Duration = Duration::from_secs(2);

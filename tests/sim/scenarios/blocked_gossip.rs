@@ -189,7 +189,7 @@ fn only_server_is_current_while_its_only_client_agent_restarts() {
     }
 }
 
-/// No member has responded to it for a long time, because all were dead.
+/// The survivor has had no response to its gossip for a minute, but only because the other servers were dead.
 fn survivor_of_an_outage_does_not_doubt_its_gossip() {
     World::run(&[(3, 0)], "", |world| {
         world.kill(1);
