@@ -17,16 +17,17 @@ use std::{
     time::Duration,
 };
 
-use lictor::{
-    agent::{Activation, Agent, DataDir, Resources},
-    config::{Config, load, parse_flags},
-    local::node_id,
-    net::tls::{Loaded, Tls},
-    telemetry::Monitor,
-};
+use lictor_agent::{Activation, Agent, Resources};
+use lictor_cluster::{data_dir::DataDir, local::node_id};
+use lictor_config::{Config, load, parse_flags};
 use lictor_dns::Counters;
 use lictor_gossip::LightPools;
-use lictor_io::{mutex::lock, threads::ReservedThread};
+use lictor_io::{
+    mutex::lock,
+    net::tls::{Loaded, Tls},
+    telemetry::Monitor,
+    threads::ReservedThread,
+};
 use tokio::{
     runtime::Builder,
     time::{Instant, sleep, sleep_until},
@@ -54,7 +55,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("Pass this program to `benches/fleet --light`: {}", std::env::current_exe()?.display());
         return Ok(());
     };
-    lictor::cli::log::start(&config.log)?;
+    lictor_cli::log::start(&config.log)?;
     let runtime = Builder::new_multi_thread().max_blocking_threads(FILE_THREADS_MAX).enable_all().build()?;
     let _context = runtime.enter();
     let gossip = ReservedThread::start("gossip")?;

@@ -17,11 +17,9 @@ use std::{
 
 use bytes::Bytes;
 use hyper::{HeaderMap, Request, Response};
-use lictor::{
-    catalog::{Catalog, Status, Subscribe, Subscription, Topic},
-    check::{CheckSpec, CheckUpdate, DurationText, Runner, Settings},
-    local::{Local, Source},
-};
+use lictor_catalog::{Catalog, Status, Subscribe, Subscription, Topic, syntax::DurationText};
+use lictor_check::{CheckSpec, CheckUpdate, Runner, Settings};
+use lictor_cluster::local::{Local, Source};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::mpsc,

@@ -7,7 +7,7 @@
 
 use std::{fs, time::Instant};
 
-use lictor::config;
+use lictor_config as config;
 
 use crate::support::{Folder, Outcome};
 

@@ -19,11 +19,9 @@ use std::{
     time::Instant,
 };
 
-use lictor::{
-    catalog::{Check, Command, Map, Node, Register, Service, ServiceAddress, Status, Subscribe, Text},
-    dns::{CatalogState, Client, Responder, Settings, StaticZones, Transport, View},
-    raft::{self, Raft},
-};
+use lictor_catalog::{Check, Command, Map, Node, Register, Service, ServiceAddress, Status, Subscribe, Text};
+use lictor_dns::{CatalogState, Client, Responder, Settings, StaticZones, Transport, View};
+use lictor_raft::{self as raft, Raft};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

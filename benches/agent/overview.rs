@@ -7,7 +7,7 @@
 
 use std::{hint::black_box, sync::Arc};
 
-use lictor::catalog::{Catalog, Check, Command, ListRange, Node, Register, Service, View};
+use lictor_catalog::{Catalog, Check, Command, ListRange, Node, Register, Service, View};
 
 use crate::support::{Outcome, own_cpu_micros};
 

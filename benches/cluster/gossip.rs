@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use lictor::gossip::{
+use lictor_gossip::{
     Encryption, EndReason, Key, Keyring, Kind, Members, Pool, PoolSettings, SavedState, Seal, SealSettings,
     Settings, Status, Timing,
 };

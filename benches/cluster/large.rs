@@ -17,12 +17,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use lictor::rpc::{self, ReplicaEnd, ReplicaRequest};
+use lictor_rpc::{self as rpc, ReplicaEnd, ReplicaRequest};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
 use crate::support::{
-    Client, Folder, LICTOR, Outcome, REGISTER, Served, put_all, query_packet, raise_open_files_limit,
+    Client, Folder, Outcome, REGISTER, Served, lictor_path, put_all, query_packet, raise_open_files_limit,
     registration, wait_until,
 };
 
@@ -145,7 +145,7 @@ fn measure_followers(server: &Served, writer: &mut Writer) -> Outcome<()> {
 
     let folder = Folder::new();
     let snapshot = |verb: &str, flags: &[&str]| -> Outcome<()> {
-        let mut command = Command::new(LICTOR);
+        let mut command = Command::new(lictor_path());
         command.args(["snapshot", verb, &format!("-http-addr={}", server.http)]);
         command.args(flags).arg(folder.join("snapshot"));
         command.output()?.status.success().then_some(()).ok_or(format!("snapshot {verb} failed").into())

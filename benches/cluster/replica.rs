@@ -14,10 +14,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use lictor::{
-    catalog::Catalog,
-    rpc::{self, ReplicaRequest, ReplicaStream, unpack_rows},
-};
+use lictor_catalog::Catalog;
+use lictor_rpc::{self as rpc, ReplicaRequest, ReplicaStream, unpack_rows};
 use tokio::{runtime::Runtime, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 

@@ -2,10 +2,8 @@
 
 use std::{fmt::Write as _, net::Ipv4Addr};
 
-use lictor::{
-    catalog::{Catalog, Command, Node, Register, Service},
-    dns::{Client, Transport},
-};
+use lictor_catalog::{Catalog, Command, Node, Register, Service};
+use lictor_dns::{Client, Transport};
 
 /// A kind of query, and its name in the table.
 pub struct Case {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use lictor::dns::{
+use lictor_dns::{
     CatalogState, Published, Responder, Server, Settings, StaticZones, TransportSettings, View,
 };
 use tokio_util::sync::CancellationToken;
@@ -91,7 +91,7 @@ pub fn floor(arguments: &[&str]) -> Outcome<()> {
             Responder::new(7).respond(&view, &CLIENT, question, &mut ready);
             thread::Builder::new().name(format!("dns-{at}")).spawn_scoped(scope, move || {
                 let running = std::sync::atomic::AtomicBool::new(false);
-                lictor::dns::udp_batch::exchange(
+                lictor_dns::udp_batch::exchange(
                     &socket,
                     None,
                     &running,

@@ -11,7 +11,7 @@ use hickory_server::{
     server::{Request, RequestHandler, ResponseHandler, ResponseInfo},
     zone_handler::MessageResponseBuilder,
 };
-use lictor::dns::{CatalogState, Responder, Settings, StaticZones, View};
+use lictor_dns::{CatalogState, Responder, Settings, StaticZones, View};
 
 use crate::{
     cases::{CASES, CLIENT, catalog},

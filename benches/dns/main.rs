@@ -7,8 +7,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "a bench reads the clock, and waits for agents")]
 
-#[path = "../../tests/support/authority.rs"]
-mod authority;
 mod cases;
 mod comparison;
 mod hickory;

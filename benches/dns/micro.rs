@@ -6,11 +6,9 @@
 
 use std::{sync::Arc, time::Instant};
 
-use lictor::{
-    catalog::{Catalog, Check, Command, EntryWrite, FailedHosts},
-    dns::{
-        CatalogState, Datacenter, Datacenters, Responder, Settings, StaticZones, UnknownDatacenters, View,
-    },
+use lictor_catalog::{Catalog, Check, Command, EntryWrite, FailedHosts};
+use lictor_dns::{
+    CatalogState, Datacenter, Datacenters, Responder, Settings, StaticZones, UnknownDatacenters, View,
 };
 
 use crate::{

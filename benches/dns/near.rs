@@ -2,10 +2,10 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use lictor::{
-    catalog::{Catalog, Command, Coordinate, Locality, NodeCoordinate, Query, QueryWrite, ServiceQuery},
-    dns::{CatalogState, Client, Level, Responder, Settings, StaticZones, View},
+use lictor_catalog::{
+    Catalog, Command, Coordinate, Locality, NodeCoordinate, Query, QueryWrite, ServiceQuery,
 };
+use lictor_dns::{CatalogState, Client, Level, Responder, Settings, StaticZones, View};
 
 use crate::{
     cases::{A, CLIENT, SRV, address, instance, node_name, question},

@@ -22,10 +22,8 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use lictor::{
-    catalog::{self, Catalog, Node, Register, Service},
-    dns::{Published, Recursion, Server, Settings, TransportSettings},
-};
+use lictor_catalog::{self as catalog, Catalog, Node, Register, Service};
+use lictor_dns::{Published, Recursion, Server, Settings, TransportSettings};
 use tokio_util::sync::CancellationToken;
 
 use crate::support::{Outcome, Process, cpu_micros, own_measurement, query_packet, resident_bytes, wait_for};

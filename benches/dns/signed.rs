@@ -15,12 +15,10 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use lictor::{
-    catalog::Catalog,
-    dns::{
-        CatalogState, PrivateKey, Published, Responder, Server, Settings, StaticZones, TransportSettings,
-        View, ZoneKeys,
-    },
+use lictor_catalog::Catalog;
+use lictor_dns::{
+    CatalogState, PrivateKey, Published, Responder, Server, Settings, StaticZones, TransportSettings, View,
+    ZoneKeys,
 };
 use tokio_util::sync::CancellationToken;
 

@@ -17,9 +17,8 @@ use rustls::{
 };
 use socket2::{Domain, Socket, Type};
 
-use crate::{
-    authority::Authority,
-    support::{Folder, Outcome, Served, framed, least_of_rounds, micros_per_exchange, query_packet},
+use crate::support::{
+    Folder, Outcome, Served, authority::Authority, framed, least_of_rounds, micros_per_exchange, query_packet,
 };
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 8, 53);
@@ -108,7 +107,7 @@ fn connect_tls(config: &Arc<ClientConfig>, last: u8) -> io::Result<Exchange> {
 fn client_config(authority: &Authority) -> Outcome<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.pem.as_bytes())?)?;
-    let builder = ClientConfig::builder_with_provider(lictor::net::tls::provider());
+    let builder = ClientConfig::builder_with_provider(lictor_io::net::tls::provider());
     let builder = builder.with_protocol_versions(DEFAULT_VERSIONS)?;
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = vec![b"dot".to_vec()];

@@ -7,10 +7,7 @@ use std::{
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use super::{
-    process::{Process, cpu_micros, own_cpu_time},
-    program::Outcome,
-};
+use super::{Process, cpu_micros, own_cpu_time, program::Outcome};
 
 /// Longest time that [`wait_until`] waits. After it, the measurement fails.
 const WAIT_MAX: Duration = Duration::from_secs(180);

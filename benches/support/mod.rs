@@ -2,26 +2,8 @@
 
 #![allow(dead_code, unused_imports, reason = "each bench uses its own part")]
 
-#[path = "../../tests/support/dns.rs"]
-mod dns;
-#[path = "../../tests/support/finished.rs"]
-mod finished;
-#[path = "../../tests/support/folder.rs"]
-mod folder;
-#[path = "../../tests/support/jwt.rs"]
-pub mod jwt;
-#[path = "../../tests/support/kept_logs.rs"]
-mod kept_logs;
 mod measure;
-#[path = "../../tests/support/process.rs"]
-mod process;
 mod program;
-#[path = "../../tests/support/system.rs"]
-mod system;
-#[path = "../../tests/support/wait.rs"]
-mod wait;
-#[path = "../../tests/support/xds.rs"]
-pub mod xds;
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -31,9 +13,10 @@ use std::{
     thread,
 };
 
+pub use lictor_test_support::*;
 use serde_json::Value;
 
-pub use self::{dns::*, finished::*, folder::*, measure::*, process::*, program::*, wait::*};
+pub use self::{measure::*, program::*};
 
 /// A server process, killed when it is dropped.
 pub struct Served {
@@ -73,7 +56,7 @@ impl Served {
     }
 
     pub fn spawn_without_data(address: Ipv4Addr, arguments: &[&str]) -> Served {
-        let mut command = Command::new(LICTOR);
+        let mut command = Command::new(lictor_path());
         command.args(["agent", "-log-level=err", &format!("-bind={address}"), &format!("-client={address}")]);
         command.arg(format!("-node=bench-{address}")).args(arguments).stdout(Stdio::null());
         Served { process: Process::start(&mut command), command, http: (address, 8500).into(), _data: None }

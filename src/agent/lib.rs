@@ -95,7 +95,6 @@ impl Agent {
     }
 
     /// Starts a light host of `benches/fleet`: a client agent with only the tasks that talk to the servers.
-    #[doc(hidden)]
     pub async fn start_light(
         identity: Arc<Identity>,
         settings: Settings,
@@ -317,19 +316,16 @@ impl Agent {
     }
 
     /// Sets the function that serves `/v1/agent/watches/test`.
-    #[doc(hidden)]
     pub fn set_watch_tester(&self, tester: TestWatches) {
         self.shared.watch_tester.get_or_init(|| tester);
     }
 
     /// Returns the tokens, the members and the catalog of this agent, for its watches.
-    #[doc(hidden)]
     pub fn cluster(&self) -> &Arc<lictor_cluster::Cluster> {
         &self.shared.cluster
     }
 
     /// Returns a future that sets or removes a gossip tag of this agent, as soon as the other tags leave enough space.
-    #[doc(hidden)]
     pub fn set_gossip_tag(
         &self,
         name: &'static str,
@@ -366,7 +362,6 @@ impl Agent {
     }
 
     /// Returns the counters of DNS, so that a benchmark can add lookups to a light host.
-    #[doc(hidden)]
     pub fn dns_counters(&self) -> Arc<lictor_dns::Counters> {
         self.shared.metrics.dns.clone()
     }
@@ -450,7 +445,6 @@ impl Agent {
     }
 
     /// Returns whether this server has failed only because it must start again with the data of its leader.
-    #[doc(hidden)]
     pub fn must_start_again(&self) -> bool {
         self.shared.cluster.raft().is_some_and(|raft| raft.has_diverged())
     }

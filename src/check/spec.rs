@@ -281,7 +281,6 @@ impl ServiceSpec {
 
 impl ServiceDefinition {
     /// Returns warnings about metadata that does not have the intended effect.
-    #[doc(hidden)]
     pub fn meta_warnings(&self) -> impl Iterator<Item = String> {
         let checks = Vec::from_iter(self.checks.iter().map(|check| (&*check.id, &*check.name)));
         self.service.meta_warnings().chain(self.service.role_check_warning(&checks))

@@ -180,7 +180,6 @@ impl Cluster {
     }
 
     /// Returns the shared view of the servers in this datacenter, so that callers need not scan all members.
-    #[doc(hidden)]
     pub fn server_view(&self) -> Arc<ServerView> {
         self.server_view.clone()
     }
@@ -191,7 +190,6 @@ impl Cluster {
     }
 
     /// Returns whether gossip shows a living server with a leader. One of 0.3.0 only announces after 30 s that it is cut off.
-    #[doc(hidden)]
     pub fn has_leader_in_gossip(&self) -> bool {
         self.server_view.get().values().any(|server| {
             let is_running = matches!(Presence::of(&server.tags), None | Some(Presence::Running));

@@ -80,7 +80,6 @@ pub struct Config {
     /// State of the configuration files before they were read.
     pub files: FileStates,
     /// The content of the configuration files. Only an invited agent keeps it.
-    #[doc(hidden)]
     pub texts: Option<FileTexts>,
     pub log: Log,
     /// What to run when a part of the catalog or of the key-value store changes.
@@ -174,7 +173,6 @@ impl Config {
 
 impl Config {
     /// Returns whether `lictor init` or an invitation has set this agent up.
-    #[doc(hidden)]
     pub fn is_invited(&self) -> bool {
         self.agent.reloadable.tls.auto_encrypt.is_invited
     }

@@ -192,13 +192,11 @@ impl WatchTarget {
     }
 
     /// Returns whether the type is `status`.
-    #[doc(hidden)]
     pub fn is_status(&self) -> bool {
         matches!(self, WatchTarget::Path(path, _) if path == STATUS_PATH)
     }
 
     /// Returns whether this is a status watch that a client agent runs, too.
-    #[doc(hidden)]
     pub fn is_status_on_client(&self) -> bool {
         matches!(self, WatchTarget::Path(_, query) if query.iter().any(|(name, _)| *name == ON_CLIENT))
     }

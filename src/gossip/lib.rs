@@ -59,7 +59,6 @@ pub use driver::BindError;
 pub use driver::VISIT;
 pub use driver::interface::{Encryption, EndReason, JoinOutcome, Settings as PoolSettings, StartError};
 #[cfg(feature = "sim")]
-#[doc(hidden)]
 pub use driver::light::LightPools;
 pub use keyring::{Key, Keyring, Operation, ParseKeyError, Refusal, Report};
 pub use machine::{

@@ -54,11 +54,9 @@ impl fmt::Display for Status {
 
 impl Member {
     /// The tag that a server has while it lacks a leader.
-    #[doc(hidden)]
     pub const NO_LEADER_TAG: &str = "lictor_no_leader";
 
     /// Returns whether this server has had no leader that can commit for some seconds. Servers of 0.3.0 do not announce that.
-    #[doc(hidden)]
     pub fn announces_no_leader(&self) -> bool {
         self.is_server() && self.tags.contains_key(Member::NO_LEADER_TAG)
     }
@@ -77,7 +75,6 @@ impl Member {
     }
 
     /// Returns whether this member runs a version of lictor before 0.4.0.
-    #[doc(hidden)]
     pub fn is_before_0_4(&self) -> bool {
         let is_old =
             |version: &Text| ["0.0.", "0.1.", "0.2.", "0.3."].iter().any(|start| version.starts_with(start));

@@ -206,7 +206,6 @@ impl Pool {
 
     /// Sends a member a request that is encrypted with a key of the keyring. Returns `false` if the member responds, or if it
     /// accepts no connection. The caller sets the time limit.
-    #[doc(hidden)]
     pub async fn may_lack_key(&self, to: SocketAddr, key: Key) -> bool {
         let Ok(test) = self.request(|reply| Request::TestKey { to, key, reply }).await else { return true };
         test.await

@@ -25,7 +25,6 @@ pub trait Prover: Send + Sync {
     fn verify(&self, name: &str, tags: &Tags, message: &[u8], proof: &[u8]) -> bool;
 
     /// Returns whether an operator has moved this host away from the set of servers to which a server with these tags belongs.
-    #[doc(hidden)]
     fn has_abandoned(&self, _tags: &Tags) -> bool {
         false
     }

@@ -166,7 +166,6 @@ impl Raft {
 
     /// Prepares for a server with this command version. If it could not read the last command of a restore, a snapshot replaces
     /// the log.
-    #[doc(hidden)]
     pub async fn prepare_for_version(&self, version: Option<u32>) {
         if version >= Some(RestoreRule::VERSION) || self.catalog().indexes().restore == 0 {
             return;

@@ -526,19 +526,16 @@ impl Raft {
     }
 
     /// Returns whether Raft has stopped in order to start again with the data of the leader.
-    #[doc(hidden)]
     pub fn has_diverged(&self) -> bool {
         matches!(self.network.stop_reason(), Some(StopReason::LogHasDiverged(_)))
     }
 
     /// Returns whether this server has given up a diverged log. Its datacenter exists, so it must not create one.
-    #[doc(hidden)]
     pub fn must_rejoin(&self) -> bool {
         self.must_rejoin
     }
 
     /// Returns the address of a leader that this server keeps refusing, because their logs have diverged.
-    #[doc(hidden)]
     pub fn refused_leader(&self) -> Option<SocketAddr> {
         self.network.refusals().lasting(Instant::now())
     }

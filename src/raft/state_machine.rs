@@ -62,7 +62,6 @@ impl RecentChanges {
     }
 
     /// Passes all later restores and large deletions to `handler`. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn on_erasure(&self, handler: ErasureHandler) {
         self.2.get_or_init(|| handler);
     }

@@ -166,7 +166,6 @@ impl Client {
 
     /// Returns a client whose calls wait for a restarting server if no other one responds. The agent's own work must
     /// not use it: that is repeated anyway, and heartbeats wait for its result.
-    #[doc(hidden)]
     pub fn awaiting_restart(self) -> Client {
         Client { awaits_restart: true, ..self }
     }
@@ -399,7 +398,6 @@ impl Client {
     }
 
     /// Sends events to the server at this address, or asks for its events. This may be repeated.
-    #[doc(hidden)]
     pub fn share_events(
         &self,
         address: SocketAddr,

@@ -15,10 +15,8 @@ pub struct Counters {
     /// Connections that were rejected because of a limit.
     pub turned_away: Counter,
     /// TLS handshakes that were begun.
-    #[doc(hidden)]
     pub handshakes: Counter,
     /// TLS handshakes that were not begun, because the server was too busy.
-    #[doc(hidden)]
     pub postponed: Counter,
     /// Requests that were received.
     pub requests: Counter,
@@ -45,7 +43,6 @@ impl Counters {
     }
 
     /// Returns the metrics of the TLS handshakes of a server.
-    #[doc(hidden)]
     pub fn handshake_metrics(&self) -> [Metric; 2] {
         [
             Metric::count(

@@ -114,25 +114,21 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// Stores the events of another server, and returns those that it has asked for.
-    #[doc(hidden)]
     fn share_events(&self, _received: SharedEvents) -> SharedEvents {
         SharedEvents::default()
     }
 
     /// Receives the names that the clients of a client agent use.
-    #[doc(hidden)]
     fn names(self: Arc<Self>, _names: HostNames) -> Pending<Result<(), Failure>> {
         Box::pin(std::future::ready(Ok(())))
     }
 
     /// Stores the names that another server passes on, and returns those that it has asked for.
-    #[doc(hidden)]
     fn share_names(&self, _request: SharedNames) -> SharedNames {
         SharedNames::default()
     }
 
     /// Answers the leader of another invited datacenter.
-    #[doc(hidden)]
     fn link(self: Arc<Self>, _call: LinkCall) -> Pending<Result<LinkReply, Failure>> {
         Box::pin(std::future::ready(Err(Failure::Other(
             "this server has no link to other datacenters".into(),
@@ -380,10 +376,8 @@ pub struct Description {
     /// Its own problems and those of its client agents. The leader adds those of the other servers.
     pub problems: Vec<Problem>,
     /// `None` before 0.4.0, which sends it only on a separate request.
-    #[doc(hidden)]
     pub report: Option<Report>,
     /// Time for which no member has responded to its gossip. 0 before 0.4.0.
-    #[doc(hidden)]
     pub gossip_silence_millis: u64,
 }
 

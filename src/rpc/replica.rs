@@ -70,7 +70,6 @@ pub struct ReplicaEnd {
     /// Whether the server may lack recent writes, so that the client should follow another one.
     pub is_lagging: bool,
     /// Whether a new leader has yet to write failures that the server leaves out of its own DNS responses. Since 0.4.0.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_failures: bool,
     /// Digest that the replica must have with this batch. Only some batches have one.

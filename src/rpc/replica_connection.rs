@@ -79,7 +79,6 @@ impl ReplicaStream {
     ///
     /// # Errors
     /// If the connection has ended.
-    #[doc(hidden)]
     pub async fn ready(&mut self) -> Result<(), CallError> {
         match frame::read_header(&mut self.connection, &mut self.buffer).await {
             Ok(true) => Ok(()),

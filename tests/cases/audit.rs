@@ -2,13 +2,12 @@
 
 use std::{fs, os::fd::AsRawFd, path::Path, time::Duration};
 
-use lictor::{
-    catalog::{Command, Node, Register, Secret},
-    rpc::{Address, Client, HttpRequest, ProposeRequest, Settings},
+use lictor_catalog::{Command, Node, Register, Secret, msgpack};
+use lictor_io::{
+    clock,
     telemetry::{Line, LogFile, LogFileSettings},
 };
-use lictor_catalog::msgpack;
-use lictor_io::clock;
+use lictor_rpc::{Address, Client, HttpRequest, ProposeRequest, Settings};
 use nix::{
     fcntl::{FcntlArg, SealFlag, fcntl},
     sys::{

@@ -16,12 +16,12 @@ use std::{
     time::Duration,
 };
 
-use lictor::http::{Server, Settings};
+use lictor_api::http::{Server, Settings};
 use nix::{sys::signal::kill, unistd::Pid};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{self, Agent, Finished, Folder, LICTOR, Process, cli, run};
+use crate::support::{self, Agent, Finished, Folder, Process, cli, lictor_path, run};
 
 /// Longest time that a test waits for the end of a command.
 const COMMAND_LIMIT: Duration = Duration::from_secs(120);
@@ -76,7 +76,7 @@ fn validate_accepts_the_examples() {
         ("systemd/lictor.hcl", ""),
     ] {
         let output =
-            Command::new(LICTOR).arg("validate").arg(support::examples().join(path)).output().unwrap();
+            Command::new(lictor_path()).arg("validate").arg(support::examples().join(path)).output().unwrap();
         let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         assert_eq!((&*out, output.status.code()), ("Configuration is valid!\n", Some(0)), "{path}: {err}");
         assert!(err.starts_with(expected) && err.lines().count() <= 1, "{path}: {err}");
@@ -90,7 +90,7 @@ fn commands_do_not_panic_if_their_output_is_closed() {
     for arguments in ["members", "agent -help", "-help", "kv", "dns install -http-addr=127.0.0.1:1"] {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let mut command = Command::new(LICTOR);
+        let mut command = Command::new(lictor_path());
         command.args(arguments.split(' ')).env("CONSUL_HTTP_ADDR", agent.http().to_string());
         let status = command.stdout(writer.try_clone().unwrap()).stderr(writer).status().unwrap();
         assert!(matches!(status.code(), Some(0 | 1)), "{arguments}: {status}");
@@ -100,7 +100,7 @@ fn commands_do_not_panic_if_their_output_is_closed() {
 #[test]
 fn keygen_prints_a_key() {
     let key = || {
-        let output = Command::new(LICTOR).arg("keygen").output().unwrap();
+        let output = Command::new(lictor_path()).arg("keygen").output().unwrap();
         assert!(output.status.success());
         String::from_utf8(output.stdout).unwrap()
     };
@@ -210,7 +210,7 @@ fn watch_continues_after_errors_and_lower_indexes() {
         // The watch may send one more request before it is interrupted. This request must not fail.
         (each, listener)
     });
-    let mut command = Command::new(LICTOR);
+    let mut command = Command::new(lictor_path());
     command.args(["watch", "-type=nodes", "cat; echo $CONSUL_INDEX"]);
     command.env("CONSUL_HTTP_ADDR", address.to_string());
     command.env("CONSUL_HTTP_TOKEN", "secret").env("CONSUL_HTTP_AUTH", "a:b");
@@ -257,7 +257,7 @@ fn members_are_filtered_by_status_also_as_json() {
         write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}")
             .unwrap();
     });
-    let mut command = Command::new(LICTOR);
+    let mut command = Command::new(lictor_path());
     command.args(["members", "-status=failed", "-format=json"]).env("CONSUL_HTTP_ADDR", address.to_string());
     let Finished { code, stdout, stderr } = run(&mut command);
     server.join().unwrap();
@@ -437,7 +437,7 @@ fn lock_has_at_most_the_allowed_number_of_holders() {
 #[test]
 fn shells_complete_commands_and_flags() {
     let script = |shell: &str| {
-        let output = Command::new(LICTOR).args(["completions", shell]).output().unwrap();
+        let output = Command::new(lictor_path()).args(["completions", shell]).output().unwrap();
         assert!(output.status.success(), "{shell}");
         String::from_utf8(output.stdout).unwrap()
     };
@@ -473,7 +473,7 @@ fn shells_complete_commands_and_flags() {
 #[test]
 fn every_command_has_a_man_page() {
     let folder = Folder::new();
-    let output = Command::new(LICTOR).arg("man").arg(&folder).output().unwrap();
+    let output = Command::new(lictor_path()).arg("man").arg(&folder).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let page = fs::read_to_string(folder.join("lictor-operator-raft-remove-peer.1")).unwrap();
     assert!(page.contains(r"\fB\-address\fR \fI<HOST:PORT>\fR") && !page.contains(r"\-\-"), "{page}");
@@ -499,7 +499,7 @@ fn agent_is_reached_over_a_unix_socket() {
         String::from_utf8_lossy(&head[..length]).into_owned()
     });
     let address = format!("-http-addr=unix://{}", path.display());
-    let output = Command::new(LICTOR).args(["catalog", "datacenters", &address]).output().unwrap();
+    let output = Command::new(lictor_path()).args(["catalog", "datacenters", &address]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "dc9\n");
     assert!(String::from_utf8_lossy(&output.stderr).starts_with("Some results are hidden"));
     assert!(asked.join().unwrap().starts_with("GET /v1/catalog/datacenters HTTP/1.1\r\n"));

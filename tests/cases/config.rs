@@ -13,12 +13,9 @@
 
 use std::{fs, path::Path};
 
-use lictor::{
-    agent::Reloadable,
-    catalog::Secret,
-    cluster::TokenPurpose,
-    config::{self, Config},
-};
+use lictor_catalog::Secret;
+use lictor_cluster::TokenPurpose;
+use lictor_config::{self as config, Config, agent::Reloadable};
 
 use crate::support::Folder;
 
@@ -249,7 +246,7 @@ fn summary(config: &Config, host_name: &str) -> Vec<String> {
     }
     // The first line already has the node name.
     assert_eq!(dns.node, **node_name);
-    let dns = lictor::dns::Settings { node: String::new(), ..dns.clone() };
+    let dns = lictor_dns::Settings { node: String::new(), ..dns.clone() };
     lines.extend(format!("{dns:#?}").lines().map(|line| format!("dns {}", line.trim())));
     for (name, pool) in [("pool", &agent.pool), ("wan pool", &agent.wan_pool)] {
         let addresses: Vec<String> = pool.joining.addresses.iter().map(ToString::to_string).collect();
@@ -265,7 +262,7 @@ fn summary(config: &Config, host_name: &str) -> Vec<String> {
     }
     for service in services.iter().flat_map(|service| [service].into_iter().chain(service.sidecar.as_deref()))
     {
-        let lictor::catalog::Service {
+        let lictor_catalog::Service {
             id, name, tags, address, port, meta, weights, tagged_addresses, ..
         } = &service.service;
         lines.push(format!(
@@ -288,7 +285,7 @@ fn summary(config: &Config, host_name: &str) -> Vec<String> {
     lines
 }
 
-fn check_line(check: &lictor::check::Definition) -> String {
+fn check_line(check: &lictor_check::Definition) -> String {
     format!(
         "check {} {:?} of {:?} {:?} every {:?} at most {:?} status {:?} {:?} gone after {:?} output {:?}",
         check.id,

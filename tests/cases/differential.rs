@@ -14,10 +14,8 @@ use hickory_proto::{
     op::{Edns, Message, MessageType, OpCode, Query},
     rr::{DNSClass, Name, Record, RecordType, rdata::opt::EdnsOption},
 };
-use lictor::{
-    catalog::{Catalog, Check, Command, Node, Register, Service, ServiceAddress, Weights},
-    dns::{CatalogState, Client, Responder, Settings, StaticZones, Transport, View},
-};
+use lictor_catalog::{Catalog, Check, Command, Node, Register, Service, ServiceAddress, Weights};
+use lictor_dns::{CatalogState, Client, Responder, Settings, StaticZones, Transport, View};
 
 const SERVICES: [&str; 4] = ["web", "Api", "fleet", "one"];
 const TAGS: [&str; 4] = ["blue", "Green", "v1.2", "primary"];

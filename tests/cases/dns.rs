@@ -49,18 +49,15 @@ use hickory_proto::{
     op::{Edns, Message, MessageType, OpCode, Query},
     rr::{DNSClass, Name, RData, Record, RecordType, rdata::opt::EdnsOption},
 };
-use lictor::{
-    catalog::{
-        Catalog, Check, Command, Coordinate, EntryWrite, Locality, Map, NamedPort, Node, NodeCoordinate,
-        Proxy, Query as PreparedQuery, QueryWrite, Register, Secret, Service, ServiceAddress, Target, Text,
-        Weights,
-    },
-    dns::{
-        AnswerError, CatalogState, Client, Datacenter, Datacenters, ForwardError, ForwardHandler,
-        ForwardedQuery, ForwardedResponse, Forwarder, Forwarding, Freshness, Level, Outcome, PendingCatalog,
-        Published, Responder, Rights, Server, ServiceTtl, Settings, StaticZones, Strategy, TokenCatalogs,
-        Transport, TransportSettings, UnknownDatacenters, View, ZoneFiles,
-    },
+use lictor_catalog::{
+    Catalog, Check, Command, Coordinate, EntryWrite, Locality, Map, NamedPort, Node, NodeCoordinate, Proxy,
+    Query as PreparedQuery, QueryWrite, Register, Secret, Service, ServiceAddress, Target, Text, Weights,
+};
+use lictor_dns::{
+    AnswerError, CatalogState, Client, Datacenter, Datacenters, ForwardError, ForwardHandler, ForwardedQuery,
+    ForwardedResponse, Forwarder, Forwarding, Freshness, Level, Outcome, PendingCatalog, Published,
+    Responder, Rights, Server, ServiceTtl, Settings, StaticZones, Strategy, TokenCatalogs, Transport,
+    TransportSettings, UnknownDatacenters, View, ZoneFiles,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -118,7 +115,7 @@ async fn all_cases_get_the_expected_responses() {
             let forward = start(&case.forward).await;
             let domains = case.forward.iter().zip(&forward);
             let domains = domains.map(|((domain, _), server)| (&**domain, vec![server.addr.into()]));
-            case.settings.recursion.set_forward(lictor::dns::DomainRecursors::new(domains));
+            case.settings.recursion.set_forward(lictor_dns::DomainRecursors::new(domains));
             let case = case;
             servers.copied.store(Some(Arc::new(copy_of(&case.catalog))));
             for (question, lines) in &case.queries {
@@ -443,7 +440,7 @@ impl Case {
                     if value == "random" { Strategy::Random } else { Strategy::Sequential };
             }
             "recursion_from" => {
-                settings.recursion.from = vec![value.parse::<lictor::catalog::Network>().unwrap()]
+                settings.recursion.from = vec![value.parse::<lictor_catalog::Network>().unwrap()]
             }
             "reverse" => {
                 settings.reverse = value.split(',').map(|network| network.parse().unwrap()).collect();

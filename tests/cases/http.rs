@@ -32,7 +32,7 @@ use std::{
 use arc_swap::ArcSwap;
 use backend::Backend;
 use client::{Answer, DEADLINE, ask, connect, get, put, put_bytes, send};
-use lictor::http::{Counters, Limits, Server, Settings, response_header};
+use lictor_api::http::{Counters, Limits, Server, Settings, response_header};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

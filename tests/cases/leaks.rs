@@ -11,10 +11,8 @@ use std::{
 
 use bytes::Bytes;
 use hyper::{HeaderMap, Response};
-use lictor::{
-    catalog::{Catalog, Subscribe, Subscription, Text, Topic},
-    check::{CheckSpec, CheckUpdate, Definition, DurationText, Runner, Settings},
-};
+use lictor_catalog::{Catalog, Subscribe, Subscription, Text, Topic, syntax::DurationText};
+use lictor_check::{CheckSpec, CheckUpdate, Definition, Runner, Settings};
 use lictor_io::shortage::Shortage;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::{

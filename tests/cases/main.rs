@@ -1,9 +1,6 @@
 //! Runs the text cases in `tests/dns`, `tests/http`, `tests/cli`, `tests/config` and `tests/xds`, other tests of
 //! single modules over real sockets, and a few real agents.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod audit;
 mod cli;
 mod config;
@@ -27,3 +24,5 @@ mod transports;
 mod watches;
 mod xds;
 mod zones;
+
+use lictor_test_support as support;

@@ -18,14 +18,12 @@ use hickory_proto::{
     op::{Message, ResponseCode},
     rr::{DNSClass, RecordType},
 };
-use lictor::{
-    catalog::{self, Catalog, Node, Register, Service},
-    dns::{
-        Counters, DomainRecursors, Published, QueryCount, QueryKind, QueryTransport, Recursion, Server,
-        Settings, TcpLimits, TransportSettings,
-    },
-    net::ClientLimits,
+use lictor_catalog::{self as catalog, Catalog, Node, Register, Service};
+use lictor_dns::{
+    Counters, DomainRecursors, Published, QueryCount, QueryKind, QueryTransport, Recursion, Server, Settings,
+    TcpLimits, TransportSettings,
 };
+use lictor_io::net::ClientLimits;
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpStream, UdpSocket},

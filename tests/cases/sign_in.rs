@@ -5,8 +5,8 @@ use std::{fs, net::SocketAddr, path::Path};
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, DEADLINE, Finished, LICTOR, audit::AuditFiles, exchange, exchange_bytes, piped, run, site::Site,
-    wait_for,
+    Agent, DEADLINE, Finished, audit::AuditFiles, exchange, exchange_bytes, lictor_path, piped, run,
+    site::Site, wait_for,
 };
 
 const REDEEM: &str = "/v1/agent/sign-in/redeem";
@@ -257,7 +257,7 @@ fn command_that_fails_leaves_no_token() {
 #[test]
 fn link_has_no_code_without_access_control() {
     let agent = Agent::start(&["-dev"]);
-    let printed = run(piped(LICTOR).args(["ui", &format!("-http-addr={}", agent.http())])).success();
+    let printed = run(piped(lictor_path()).args(["ui", &format!("-http-addr={}", agent.http())])).success();
     assert!(
         printed.contains(&format!("  http://{}/ui/\n", agent.http())) && !printed.contains("code"),
         "{printed}"

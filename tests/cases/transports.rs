@@ -9,12 +9,10 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use lictor::{
-    catalog::{self, Catalog, Node, Register, Service},
-    dns::{
-        CatalogState, Client, InheritedSockets, Published, Responder, Server, Settings, TcpLimits, Transport,
-        TransportSettings, View,
-    },
+use lictor_catalog::{self as catalog, Catalog, Node, Register, Service};
+use lictor_dns::{
+    CatalogState, Client, InheritedSockets, Published, Responder, Server, Settings, TcpLimits, Transport,
+    TransportSettings, View,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

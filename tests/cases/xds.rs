@@ -22,8 +22,8 @@ use std::{collections::BTreeMap, fs, net::UdpSocket};
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, Backend, DEADLINE, ENVOY, Envoy, Folder, LICTOR, envoy_program, piped, repository, require, run,
-    security::write_certificates, wait_for, xds::XdsClient,
+    Agent, Backend, DEADLINE, ENVOY, Envoy, Folder, envoy_program, lictor_path, piped, repository, require,
+    run, security::write_certificates, wait_for, xds::XdsClient,
 };
 
 #[test]
@@ -291,7 +291,7 @@ impl Case {
         shell
             .env("IP", &address)
             .env("TD", &self.trust_domain)
-            .env("LICTOR", LICTOR)
+            .env("LICTOR", lictor_path())
             .env("ENVOY", envoy_program());
         shell.envs(self.envoys.last().map(|envoy| ("ADMIN", envoy.admin_addr.to_string())));
         let output = run(&mut shell);

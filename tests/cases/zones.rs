@@ -12,12 +12,12 @@ use hickory_proto::{
     op::{Message, MessageType, OpCode, Query, ResponseCode},
     rr::{Name, RData, Record, RecordType},
 };
-use lictor::{
-    catalog::Catalog,
-    dns::{CatalogState, Client, Responder, Settings, StaticZones, Transport, View, ZoneFiles},
-};
+use lictor_catalog::Catalog;
+use lictor_dns::{CatalogState, Client, Responder, Settings, StaticZones, Transport, View, ZoneFiles};
 
-use crate::support::{Agent, DEADLINE, Folder, LICTOR, Process, ask, exchange_tcp, piped, require, wait_for};
+use crate::support::{
+    Agent, DEADLINE, Folder, Process, ask, exchange_tcp, lictor_path, piped, require, wait_for,
+};
 
 const ZONE: &str = "corp.example.";
 
@@ -353,7 +353,7 @@ fn resolv_conf_with_a_latin1_comment_is_changed_and_restored() {
     fs::create_dir(folder.join("etc")).unwrap();
     fs::write(&path, original).unwrap();
     let install = |more: &[&str]| {
-        let mut command = Command::new(LICTOR);
+        let mut command = Command::new(lictor_path());
         command.args(["dns", "install", "-resolver=resolv.conf", "-root"]).arg(&*folder);
         let output = command.args(more).output().unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -483,7 +483,7 @@ fn validate_also_checks_zone_files() {
     );
     fs::write(&file, config).unwrap();
     let validate = || {
-        let out = Command::new(LICTOR).arg("validate").arg(&file).output().unwrap();
+        let out = Command::new(lictor_path()).arg("validate").arg(&file).output().unwrap();
         (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
     };
     assert_eq!(validate(), (Some(0), "Configuration is valid!\n".into()));

@@ -10,7 +10,7 @@ use std::{
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 
 use crate::support::{
-    self, Agent, DEADLINE, Folder, LICTOR, ask, examples, has, piped, require, run, run_cli, wait_for,
+    self, Agent, DEADLINE, Folder, ask, examples, has, lictor_path, piped, require, run, run_cli, wait_for,
 };
 
 /// Uses the first example of the README.
@@ -81,7 +81,7 @@ fn error_for_a_low_port_explains_how_to_allow_it() {
     let script = "ip link set lo up && exec setpriv --bounding-set=-net_bind_service --inh-caps=-net_bind_service \"$@\"";
     require!("ip", "setpriv", "unshare --net true");
     let mut command = piped("unshare");
-    command.args(["--net", "sh", "-c", script, "sh", LICTOR]);
+    command.args(["--net", "sh", "-c", script, "sh", lictor_path()]);
     let mut agent = Agent::launch(command, support::fresh_address(), &["-dev", "-dns-port=53"], &[]);
     assert_eq!(agent.exit_code(), Some(1));
     for text in ["ermission denied", "CAP_NET_BIND_SERVICE", "setcap", "lictor.socket", "lictor dns install"]
@@ -306,7 +306,7 @@ fn reload_command_reports_success_or_the_error() {
     let agent = Agent::start(&["-dev"]);
     let reload = || {
         let address = format!("-http-addr={}", agent.http());
-        let out = std::process::Command::new(LICTOR).args(["reload", &address]).output().unwrap();
+        let out = std::process::Command::new(lictor_path()).args(["reload", &address]).output().unwrap();
         (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
     };
     assert_eq!(reload(), (Some(0), "Configuration reload triggered\n".into()));
@@ -387,7 +387,7 @@ fn readme_commands_work() {
     agent.wait_for_answers("web.service.consul.", RecordType::A, &["A 127.0.0.1", "A 127.0.0.2"]);
     let service = readme.split("```hcl\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     let folder = Folder::new();
-    let binary = std::path::Path::new(LICTOR);
+    let binary = std::path::Path::new(lictor_path());
     let mut ran = 0;
     for command in commands.into_iter().filter(|command| ![start, EXPLAIN].contains(command)) {
         let program = command.split(' ').next().unwrap();

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 use x509_parser::{extensions::ParsedExtension, pem::parse_x509_pem};
 
 use crate::support::{
-    Agent, DEADLINE, LICTOR,
+    Agent, DEADLINE,
     certificate::describe_pem,
     exchange, exchange_bytes,
     host::{Host, NAMES, ONE_OF_THREE, addresses, create_datacenter, leader},
-    index_in, program_without_mesh, run_cli, wait_for,
+    index_in, lictor_path, program_without_mesh, run_cli, wait_for,
 };
 
 const ROOTS: &str = "/v1/connect/ca/roots";
@@ -312,7 +312,7 @@ fn authority_is_created_when_the_last_server_is_upgraded_and_outlives_its_leader
 
     let join = addresses(&hosts);
     hosts[2].kill();
-    hosts[2].program = LICTOR.into();
+    hosts[2].program = lictor_path().into();
     hosts[2].start(&join, ONE_OF_THREE);
     let roots = wait_for_roots(&hosts[0], 1);
     hosts[2].wait_for_voters(&NAMES);

@@ -5,7 +5,7 @@ use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt};
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, Folder, LICTOR, Process, fresh_address, piped, request, run, site::Site, wait_for,
+    Agent, Folder, Process, fresh_address, lictor_path, piped, request, run, site::Site, wait_for,
 };
 
 #[test]
@@ -113,10 +113,12 @@ fn host_moves_with_the_status_of_its_checks_and_no_failed_attempt_spends_the_inv
     etc.write("data/services/list", "[1]");
 
     // Each attempt fails with its reason, and leaves nothing.
-    let init = |flags: &[&str]| run(piped(LICTOR).args(["init", "-dir", &own]).args(flags).arg(&invitation));
+    let init =
+        |flags: &[&str]| run(piped(lictor_path()).args(["init", "-dir", &own]).args(flags).arg(&invitation));
     let from_consul = || init(&["-from-consul", &files]);
-    let start =
-        || run(piped(LICTOR).args(["agent", "-config-dir", &files]).env("LICTOR_INVITATION", &invitation));
+    let start = || {
+        run(piped(lictor_path()).args(["agent", "-config-dir", &files]).env("LICTOR_INVITATION", &invitation))
+    };
     let refuses = |text: String, reason: &str| {
         assert!(text.contains(reason), "{text}");
         assert!(
@@ -125,7 +127,7 @@ fn host_moves_with_the_status_of_its_checks_and_no_failed_attempt_spends_the_inv
         );
     };
     let flags = ["init", "-node=elm", &format!("-bind={}", fresh_address()), "-dir"];
-    let plain = run(piped(LICTOR).args(flags).arg(etc.join("plain.d")).arg(oak.invite(&[])));
+    let plain = run(piped(lictor_path()).args(flags).arg(etc.join("plain.d")).arg(oak.invite(&[])));
     assert!(
         plain.is_success() && plain.stderr.contains(&format!("`-from-consul {files}`")),
         "{}",
@@ -168,7 +170,7 @@ fn host_moves_with_the_status_of_its_checks_and_no_failed_attempt_spends_the_inv
     assert!(secrets.contains("rescue") && !secrets.contains("former"), "{secrets}");
 
     // Only a result changes a status. The alias ignores the failed check of Consul's agent.
-    let ash = Process::start(piped(LICTOR).args(["agent", "-config-dir", &own]));
+    let ash = Process::start(piped(lictor_path()).args(["agent", "-config-dir", &own]));
     let statuses = || {
         let checks = send("GET", "/v1/health/node/ash", "");
         let status = |check: &Value| format!("{} {}", check["CheckID"], check["Status"]).replace('"', "");
@@ -183,6 +185,6 @@ fn host_moves_with_the_status_of_its_checks_and_no_failed_attempt_spends_the_inv
     assert_eq!(send("GET", "/v1/catalog/node/ash", "")["Node"]["ID"], "7a1b0c52-0000-4000-8000-000000000001");
 
     drop(ash);
-    let reset = run(piped(LICTOR).args(["reset", "-yes", "-local", "-dir", &own])).success();
+    let reset = run(piped(lictor_path()).args(["reset", "-yes", "-local", "-dir", &own])).success();
     assert!(reset.contains(&format!("Kept {}", copy.display())), "{reset}");
 }

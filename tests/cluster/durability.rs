@@ -14,7 +14,7 @@ use std::{
 
 use hickory_proto::rr::RecordType;
 
-use crate::support::{self, Agent, Folder, LICTOR, fresh_address, request};
+use crate::support::{self, Agent, Folder, fresh_address, lictor_path, request};
 
 /// A temporary data directory, deleted when it is dropped.
 struct Data(Folder);
@@ -152,7 +152,7 @@ fn agent_ends_after_a_failed_write() {
     let data = Data::new();
     let mut command = Command::new("/bin/sh");
     let script = "trap '' XFSZ; ulimit -f 2048; exec \"$0\" \"$@\"";
-    command.args(["-c", script, LICTOR]).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.args(["-c", script, lictor_path()]).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut agent = Agent::launch(command, fresh_address(), &data.arguments(), &[]).running();
     let note = "x".repeat(4_000);
     let mut acknowledged = 0u16;

@@ -12,7 +12,7 @@ use std::{
 use hickory_proto::rr::RecordType;
 use serde_json::json;
 
-use crate::support::{Agent, DEADLINE, Folder, LICTOR, fresh_address, piped, run_cli, wait_for};
+use crate::support::{Agent, DEADLINE, Folder, fresh_address, lictor_path, piped, run_cli, wait_for};
 
 const ROOT: &str = "11111111-0000-4000-8000-000000000000";
 
@@ -22,7 +22,7 @@ fn agent_starts_with_the_settings_of_an_existing_host() {
     let name = format!("lictor-test-{address}");
     let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     manager.set_read_timeout(Some(DEADLINE)).unwrap();
-    let mut command = piped(LICTOR);
+    let mut command = piped(lictor_path());
     command.env("NOTIFY_SOCKET", format!("@{name}"));
     let hcl = r#"
         ports { https = 8501 }
@@ -110,14 +110,14 @@ fn server_that_ignores_access_control_stops_when_the_catalog_has_tokens() {
     };
     assert_stops(second);
     drop(first);
-    assert_stops(Agent::launch(piped(LICTOR), address, &ignoring, &files));
+    assert_stops(Agent::launch(piped(lictor_path()), address, &ignoring, &files));
 }
 
 #[test]
 fn oversized_configuration_is_refused_before_it_is_parsed() {
     let folder = Folder::new();
     let validate = || {
-        let output = piped(LICTOR).arg("validate").arg(folder.join("")).output().unwrap();
+        let output = piped(lictor_path()).arg("validate").arg(folder.join("")).output().unwrap();
         String::from_utf8(output.stderr).unwrap()
     };
     // The files are sparse, so that they need no space.
@@ -147,7 +147,7 @@ fn providers_run_the_programs_of_their_clouds_without_a_shell() {
     programs.write("az", "#!/bin/sh\necho 'not logged in' >&2; exit 1");
     fs::set_permissions(programs.join("az"), fs::Permissions::from_mode(0o755)).unwrap();
     let start = |entries: &[&str]| {
-        let (mut command, config) = (piped(LICTOR), json!({ "retry_join": entries }).to_string());
+        let (mut command, config) = (piped(lictor_path()), json!({ "retry_join": entries }).to_string());
         command.env("PATH", programs.join("")).env_remove("AWS_SECRET_ACCESS_KEY");
         let data = format!("-data-dir={}", programs.join(format!("data-{}", entries.len())).display());
         Agent::launch(command, fresh_address(), &["-node=test-2", &data], &[("a.json", &config)]).running()

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use lictor::gossip::{
+use lictor_gossip::{
     Encryption, EndReason, Key, Keyring, Kind, OpenError, Operation, Pool, PoolSettings, SavedState, Seal,
     SealSettings, Settings, Status, Timing, Traffic,
 };

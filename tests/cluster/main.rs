@@ -1,8 +1,5 @@
 //! Tests of real agents: alone, in a datacenter, and in several datacenters.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod agent;
 mod api;
 mod authority;
@@ -41,3 +38,5 @@ mod secrets;
 mod servers;
 mod versions;
 mod xds;
+
+use lictor_test_support as support;

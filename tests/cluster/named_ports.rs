@@ -6,9 +6,9 @@ use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, LICTOR,
+    Agent,
     host::{Host, NAMES, ONE_OF_THREE, addresses, create_datacenter, leader},
-    program_without_named_ports, wait_for,
+    lictor_path, program_without_named_ports, wait_for,
 };
 
 const DEFAULT_PORT: &[&str] = &["SRV 1 1 80 fir.node.dc1.consul."];
@@ -78,7 +78,7 @@ fn instance_has_its_default_port_during_an_upgrade_and_its_named_ports_after_it(
     let failed = fir.metric("lictor_agent_sync_failures_total");
     assert_eq!(fir.metric("lictor_agent_sync_writes_total") - failed, 1.0, "{}", fir.log());
 
-    servers[2].program = LICTOR.into();
+    servers[2].program = lictor_path().into();
     restart(&mut servers[2], &join, ONE_OF_THREE);
     servers[0].wait_for_voters(&NAMES);
     let has_ports = || (stored_ports(&servers[0]) == ports()).then_some(());
@@ -106,7 +106,7 @@ fn instance_has_its_default_port_during_an_upgrade_and_its_named_ports_after_it(
     assert_eq!(copies(), before, "{}", yew.log());
 
     // Its stored replica lacks the ports, although it has the current index.
-    yew.program = LICTOR.into();
+    yew.program = lictor_path().into();
     restart(&mut yew, &join, &[]);
     yew.wait_for_answers("api.service.grpc.port.consul.", RecordType::SRV, NAMED_PORT);
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{LICTOR, host::Host, program_without_named_ports, try_request, wait_for};
+use crate::support::{host::Host, lictor_path, program_without_named_ports, try_request, wait_for};
 
 const SECRET: &str = "00000000-0000-4000-8000-100000099997";
 
@@ -45,7 +45,7 @@ fn templated_policies_limit_a_token_before_and_after_the_upgrade_of_a_secondary(
     assert_eq!(rights(&secondary), [200, 403, 403]);
 
     secondary.kill();
-    secondary.program = LICTOR.into();
+    secondary.program = lictor_path().into();
     secondary.start(&[], &arguments);
     let has_template = || token(&secondary).filter(|token| token["TemplatedPolicies"][0].is_object());
     wait_for("the templated policy", has_template, || secondary.log());

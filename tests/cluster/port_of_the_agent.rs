@@ -2,7 +2,7 @@
 
 use std::{fs, process::Command};
 
-use crate::support::{Folder, LICTOR, Process, fresh_address, piped, require, run};
+use crate::support::{Folder, Process, fresh_address, lictor_path, piped, require, run};
 
 /// Runs Python as a user that owns nothing.
 const AS_OTHER_USER: &str = "setpriv --reuid=4242 --regid=4242 --clear-groups /usr/bin/python3";
@@ -21,7 +21,7 @@ fn commands_give_no_token_to_another_user() {
     require!(&format!("{AS_OTHER_USER} -c pass"));
     let (address, folder) = (fresh_address(), Folder::new());
     let command = |words: &str| -> Command {
-        let mut command = piped(LICTOR);
+        let mut command = piped(lictor_path());
         command.args(words.split(' ')).env("LICTOR_DIR", &folder);
         command.env_remove("CONSUL_HTTP_ADDR").env_remove("CONSUL_HTTP_TOKEN");
         command

@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::support::{
-    Agent, DEADLINE, Folder, LICTOR, MOUNTS, Process, fresh_address, piped, require, run, wait_for,
+    Agent, DEADLINE, Folder, MOUNTS, Process, fresh_address, lictor_path, piped, require, run, wait_for,
 };
 
 #[test]
@@ -55,7 +55,7 @@ fn watch_runs_its_program_once_for_each_change() {
 fn watch_does_not_inherit_the_invitation() {
     let folder = Folder::new();
     let address = fresh_address();
-    let mut init = piped(LICTOR);
+    let mut init = piped(lictor_path());
     init.args(["init", "-node=oak", &format!("-bind={address}"), &format!("-client={address}")]);
     run(init.arg(format!("-dir={}", folder.display()))).success();
     let output = folder.join("output");
@@ -64,7 +64,7 @@ fn watch_does_not_inherit_the_invitation() {
         "watch.hcl",
         &format!("watches = [{{ type = \"services\", args = [\"sh\", \"-c\", {script:?}] }}]"),
     );
-    let mut command = piped(LICTOR);
+    let mut command = piped(lictor_path());
     command.args(["agent", &format!("-config-dir={}", folder.display())]);
     let agent = Process::start(command.env("LICTOR_INVITATION", "secret").env("OTHER", "kept"));
     let read = || fs::read_to_string(&output).ok().filter(|text| text.contains("OTHER=kept"));
@@ -139,7 +139,7 @@ fn log_is_sent_to_syslog_as_soon_as_it_runs() {
     require!(MOUNTS);
     let mut command = piped("unshare");
     command.args(["-m", "sh", "-c", script, "sh"]).arg(&devices);
-    command.arg(LICTOR);
+    command.arg(lictor_path());
     let agent = Agent::launch(command, fresh_address(), &["-dev", "-syslog"], &[]).running();
     let missing = "cannot write the log to syslog at /dev/log: No such file or directory";
     assert_eq!(agent.log().matches(missing).count(), 1, "{}", agent.log());

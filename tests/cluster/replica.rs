@@ -11,17 +11,17 @@ use hickory_proto::{
     op::{Message, ResponseCode},
     rr::RecordType,
 };
-use lictor::{
-    cluster::{NodeCache, Replica, ReplicaSettings},
-    dns::{CatalogState, Client, Responder, Settings, StaticZones, Transport, View},
-    rpc,
-};
+use lictor_cluster::{NodeCache, Replica, ReplicaSettings};
+use lictor_dns::{CatalogState, Client, Responder, Settings, StaticZones, Transport, View};
+use lictor_rpc as rpc;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Agent, Folder, LICTOR, ask_with_edns, fresh_address, is_stale, piped, query, wait_for};
+use crate::support::{
+    Agent, Folder, ask_with_edns, fresh_address, is_stale, lictor_path, piped, query, wait_for,
+};
 
 /// An agent that keeps its address and its data when it is killed.
 struct Host {
@@ -55,7 +55,7 @@ impl Host {
     fn spawn(&self) -> Agent {
         let own = [format!("-node={}", self.name), self.data.data_flag()];
         let arguments: Vec<&str> = own.iter().chain(&self.arguments).map(String::as_str).collect();
-        Agent::launch(piped(LICTOR), self.address, &arguments, &[])
+        Agent::launch(piped(lictor_path()), self.address, &arguments, &[])
     }
 }
 

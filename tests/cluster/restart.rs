@@ -10,7 +10,7 @@ use std::{
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
-use crate::support::{self, Agent, Folder, LICTOR, require, wait_for};
+use crate::support::{self, Agent, Folder, lictor_path, require, wait_for};
 
 /// A temporary data directory, deleted when it is dropped.
 struct Data(Folder);
@@ -369,7 +369,7 @@ fn registrations_fail_only_while_the_disk_is_full() {
     let mut command = Command::new("unshare");
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).args(["-rm", "sh", "-c"]);
     command.arg(r#"mount -t tmpfs -o size=256k none "$0" && exec "$@""#);
-    command.arg(&data.0).arg(LICTOR);
+    command.arg(&data.0).arg(lictor_path());
     let agent =
         Agent::launch(command, support::fresh_address(), &["-dev", &data.0.data_flag()], &[]).running();
     let try_register = |name: &str, port: u16| {

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use lictor::{
-    catalog::{Command, Coordinate, Node, NodeCoordinate, Register, Secret, Service, Target},
-    rpc::{
-        Address, Body, CallError, Client, HttpRequest, ReplicaRequest, Settings, TokenRequest, unpack_rows,
-    },
+use lictor_catalog::{Command, Coordinate, Node, NodeCoordinate, Register, Secret, Service, Target};
+use lictor_rpc::{
+    Address, Body, CallError, Client, HttpRequest, ReplicaRequest, Settings, TokenRequest, unpack_rows,
 };
 use tokio_util::sync::CancellationToken;
 

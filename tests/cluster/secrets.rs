@@ -18,8 +18,8 @@ use serde_json::Value;
 use crate::{
     mesh_proxy::traffic::{exchange, start_service},
     support::{
-        DEADLINE, Finished, Folder, LICTOR, Process, exchange_tcp, first_released_program, fresh_address,
-        has, piped, poll, query, released_program, repository, run, wait_for,
+        DEADLINE, Finished, Folder, Process, exchange_tcp, first_released_program, fresh_address, has,
+        lictor_path, piped, poll, query, released_program, repository, run, wait_for,
     },
 };
 
@@ -63,7 +63,7 @@ impl Site {
     }
 
     fn upgrade(&mut self) {
-        self.program = LICTOR.into();
+        self.program = lictor_path().into();
         self.start();
         self.init(&[]);
     }
@@ -136,7 +136,8 @@ impl Expected {
 #[test]
 fn removals_work_between_this_version_and_the_released_one() {
     let Some(released) = released_program() else { return };
-    for (servers, client) in [(&*released, Path::new(LICTOR)), (Path::new(LICTOR), &*released)] {
+    for (servers, client) in [(&*released, Path::new(lictor_path())), (Path::new(lictor_path()), &*released)]
+    {
         let oak = Site::join("oak", servers, &[]);
         let elm = Site::join("elm", servers, &[&oak.invite(&["-server"])]);
         let ash = Site::join("ash", client, &[&oak.invite(&[])]);
@@ -159,7 +160,7 @@ fn removals_work_between_this_version_and_the_released_one() {
 #[test]
 fn released_server_joins_after_a_restore_and_follows_the_next_one() {
     let Some(released) = released_program() else { return };
-    let oak = Site::join("oak", Path::new(LICTOR), &[]);
+    let oak = Site::join("oak", Path::new(lictor_path()), &[]);
     let file = oak.folder.join("saved.snap").display().to_string();
     let admin = format!("-token={}", oak.read("keys/admin.token"));
     oak.run_until(&["kv", "put", "name", "first"], "Success");
@@ -285,7 +286,8 @@ fn start_mesh(server: &Site, app: &Site, db: &Site) -> (SocketAddr, [Process; 2]
 fn init_stops_reading_an_endless_input() {
     let folder = Folder::new();
     let mut init = piped("sh");
-    let finished = run(init.args(["-c", r#"exec "$0" init -dir "$1" - </dev/zero"#, LICTOR]).arg(&*folder));
+    let finished =
+        run(init.args(["-c", r#"exec "$0" init -dir "$1" - </dev/zero"#, lictor_path()]).arg(&*folder));
     assert!(finished.code == Some(1) && finished.stderr.contains("invitation"), "{finished:?}");
 }
 
@@ -301,7 +303,7 @@ fn upload_of_the_manual_encrypts_a_backup_with_age() {
     let page = fs::read_to_string(repository().join("docs/security.md")).unwrap();
     let example = page.split("```hcl\n").nth(1).unwrap().split("```").next().unwrap();
 
-    let oak = Site::join("oak", Path::new(LICTOR), &[]);
+    let oak = Site::join("oak", Path::new(lictor_path()), &[]);
     oak.folder.write(
         "upload.hcl",
         &example.replace("age1…", public.trim()).replace("/mnt/backups", &folder.display().to_string()),
@@ -328,8 +330,9 @@ fn host_that_a_released_drill_has_stranded_returns_to_released_servers() {
     let spare = Folder::new();
     let snapshot = spare.join("a.snap").display().to_string();
     oak.run_until(&["snapshot", "save", &snapshot], "Saved");
-    let refused =
-        run(piped(LICTOR).args(["init", "-node=elm", "-restore", &snapshot, "-dir"]).arg(spare.join("elm")));
+    let refused = run(piped(lictor_path())
+        .args(["init", "-node=elm", "-restore", &snapshot, "-dir"])
+        .arg(spare.join("elm")));
     assert!(refused.stderr.contains("still runs"), "{}", refused.text());
 
     oak.agent = None;
@@ -340,7 +343,7 @@ fn host_that_a_released_drill_has_stranded_returns_to_released_servers() {
     drop(drill);
     oak.start();
 
-    ash.program = LICTOR.into();
+    ash.program = lictor_path().into();
     ash.run_until(&["rejoin", &oak.address.to_string()], "Start the agent again");
     ash.start();
     ash.run_until(&["kv", "put", &admin, "colour", "blue"], "Success");

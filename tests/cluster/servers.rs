@@ -9,12 +9,13 @@ use std::{
 use hickory_proto::rr::RecordType;
 
 use crate::support::{
-    self, ExampleCluster, LICTOR, SetOnDrop,
+    self, ExampleCluster, SetOnDrop,
     clock::Clock,
     host::{
         Host, NAMES, ONE_OF_THREE, addresses, check_failover, create_datacenter, lead_where_requests_arrive,
         leader, three_servers,
     },
+    lictor_path,
     load::{check_rolling_restart, wait_for_writes, write_keys},
     released_program, run_cli, wait_for,
 };
@@ -122,7 +123,7 @@ fn commands_of_the_three_servers_example_work() {
         let (output, succeeded) = match words[0] {
             "./cluster" => cluster.run(&words[1..]),
             "lictor" => {
-                let mut command = Command::new(LICTOR);
+                let mut command = Command::new(lictor_path());
                 let output = command.args(&words[1..]).env("CONSUL_HTTP_ADDR", &client).output().unwrap();
                 let text = [output.stdout, output.stderr].concat();
                 (String::from_utf8_lossy(&text).into_owned(), output.status.success())

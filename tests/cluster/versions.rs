@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, net::Ipv4Addr, path::Path};
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, Finished, LICTOR, host::Host, piped, released_program, repository, run, run_cli, wait_for,
+    Agent, Finished, host::Host, lictor_path, piped, released_program, repository, run, run_cli, wait_for,
 };
 
 const CURRENT: &str = env!("CARGO_PKG_VERSION");
@@ -39,11 +39,11 @@ fn assert_documented_check(host: &Host, remaining: &[&str]) {
     let commands: Vec<&str> = section.lines().filter_map(|line| line.strip_prefix("$ sudo ")).collect();
     let [check, list] = commands[..] else { panic!("expected two commands: {commands:?}") };
 
-    let check = shell(Path::new(LICTOR), host, check);
+    let check = shell(Path::new(lictor_path()), host, check);
     assert_eq!(check.is_success(), remaining.is_empty(), "{check:?}");
     assert!(section.contains(&check.stdout), "the page shows other output than {check:?}");
 
-    let list = shell(Path::new(LICTOR), host, list);
+    let list = shell(Path::new(lictor_path()), host, list);
     let names: Vec<&str> = list.stdout.lines().skip(1).filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(names, remaining, "{list:?}");
     assert_eq!(list.code, Some(if remaining.is_empty() { 2 } else { 0 }), "{list:?}");
@@ -76,7 +76,7 @@ fn json_of_status_has_the_versions() {
 #[test]
 fn status_has_a_note_and_the_documented_check_fails_until_the_upgrade_is_complete() {
     let Some(released) = released_program() else { return };
-    let current = Path::new(LICTOR);
+    let current = Path::new(lictor_path());
     let old = version_of(&released);
     assert_ne!(old, CURRENT, "the version in Cargo.toml must change after a release");
     let [mut oak, mut fir] = ["oak", "fir"].map(|name| Host::with_program(name, &released));
@@ -124,7 +124,7 @@ fn status_has_a_note_and_the_documented_check_fails_until_the_upgrade_is_complet
 #[test]
 fn status_of_a_server_names_the_released_servers_of_other_datacenters() {
     let Some(released) = released_program() else { return };
-    let current = Path::new(LICTOR);
+    let current = Path::new(lictor_path());
     let mut oak = Host::new("oak");
     start(&mut oak, &[], SERVER);
     let mut elm = Host::with_program("elm", &released);
@@ -139,7 +139,7 @@ fn status_of_a_server_names_the_released_servers_of_other_datacenters() {
 #[test]
 fn default_intention_policy_is_a_problem_until_all_agents_know_it() {
     let Some(released) = released_program() else { return };
-    let current = Path::new(LICTOR);
+    let current = Path::new(lictor_path());
     let deny = r#"-hcl=default_intention_policy = "deny""#;
     let [mut oak, mut fir] = ["oak", "fir"].map(Host::unsecured);
     oak.program = released;
@@ -188,7 +188,7 @@ fn extends(new: &Value, old: &Value) -> bool {
 /// Waits until both commands have this exit code at an agent, and the current one has the JSON of the released one,
 /// including `text`.
 fn wait_for_agreement(released: &Path, host: &Host, code: i32, text: &str) {
-    let outputs = |line| [released, Path::new(LICTOR)].map(|program| shell(program, host, line));
+    let outputs = |line| [released, Path::new(lictor_path())].map(|program| shell(program, host, line));
     let agree = || {
         let [old, new] = outputs("lictor status -format=json");
         let parse = |output: &Finished| serde_json::from_str(&output.stdout).ok();
@@ -203,7 +203,7 @@ fn wait_for_agreement(released: &Path, host: &Host, code: i32, text: &str) {
 #[test]
 fn both_commands_agree_at_both_agents_whichever_is_upgraded() {
     let Some(released) = released_program() else { return };
-    for [server, client] in [[Path::new(LICTOR), &released], [&released, Path::new(LICTOR)]] {
+    for [server, client] in [[Path::new(lictor_path()), &released], [&released, Path::new(lictor_path())]] {
         let mut oak = Host::with_program("oak", server);
         let mut fir = Host::with_program("fir", client);
         start(&mut oak, &[], &[SERVER, &["-read-replica"]].concat());
@@ -216,7 +216,8 @@ fn both_commands_agree_at_both_agents_whichever_is_upgraded() {
         fir.put_ok("/v1/agent/service/register", &db.to_string());
         for host in [&oak, &fir] {
             wait_for_agreement(&released, host, 1, "History");
-            let output = shell(Path::new(LICTOR), host, "lictor status -lictor-only -wait=30s").success();
+            let output =
+                shell(Path::new(lictor_path()), host, "lictor status -lictor-only -wait=30s").success();
             assert!(output.contains("DOWN") && output.contains("critical on fir since"), "{output}");
         }
 

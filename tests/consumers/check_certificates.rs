@@ -5,7 +5,7 @@ use std::{fs, net::TcpStream};
 use serde_json::json;
 
 use crate::support::{
-    Agent, Finished, Folder, LICTOR, Process, fresh_address, piped, require, run, wait_for,
+    Agent, Finished, Folder, Process, fresh_address, lictor_path, piped, require, run, wait_for,
 };
 
 const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
@@ -109,7 +109,7 @@ fn agent_serves_a_self_signed_certificate_and_explains_unsupported_ones() {
         let flags = format!(
             "-ca-file={authority}.pem -client-cert={own}.pem -client-key={own}.key -tls-server-name=localhost"
         );
-        run_in(&folder, LICTOR, &format!("members -http-addr=https://{}:8501 {flags}", agent.address))
+        run_in(&folder, lictor_path(), &format!("members -http-addr=https://{}:8501 {flags}", agent.address))
     };
     assert!(members("self", "self").success().contains("alive"));
     assert!(members("unknown", "self").text().contains("certificate signed by unknown authority"));

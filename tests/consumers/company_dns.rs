@@ -20,11 +20,11 @@ use hickory_proto::{
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, ExampleCluster, Folder, LICTOR,
+    Agent, ExampleCluster, Folder,
     clock::Clock,
     examples, fresh_address,
     host::{Host, NAMES, ONE_OF_THREE, addresses, leader, time_until},
-    piped, require, run, run_with_input, wait_for,
+    lictor_path, piped, require, run, run_with_input, wait_for,
 };
 use programs::{Program, SECRET, free_local_address, primary_config, secondary_addresses, serial, transfer};
 
@@ -283,7 +283,7 @@ fn secondaries_follow_a_server_that_has_lost_their_serial() {
         wait_for("a higher serial", is_higher, || host.log());
     };
     (host.data, host.environment) = (copy, Vec::new());
-    let mut recover = Command::new(LICTOR);
+    let mut recover = Command::new(lictor_path());
     recover.args(["operator", "raft", "recover", &host.data.data_flag()]);
     run_with_input(&mut recover, "dc1\n").success();
     start(&mut host, &[]);
@@ -316,7 +316,8 @@ fn example_behaves_as_its_readme_says() {
     require!("named", "knotd", "keymgr", "tsig-keygen", "dig");
     let (example, port) = (ExampleCluster::new("company-dns"), free_local_address().port().to_string());
     let readme = example.readme().replace("127.0.1.", &format!("{}.", example.net)).replace("8653", &port);
-    let path = format!("{}:{}", Path::new(LICTOR).parent().unwrap().display(), env::var("PATH").unwrap());
+    let path =
+        format!("{}:{}", Path::new(lictor_path()).parent().unwrap().display(), env::var("PATH").unwrap());
     let blocks = readme.split("```console").skip(1).filter_map(|rest| rest.split("```").next());
     let steps: Vec<&str> = blocks.flat_map(|block| block.split("\n$ ").skip(1)).collect();
     assert!(steps.len() > 8);
@@ -325,7 +326,7 @@ fn example_behaves_as_its_readme_says() {
         let output = || {
             let mut shell = piped("sh");
             shell.args(["-c", command]).current_dir(examples().join("company-dns")).env("PATH", &path);
-            shell.env("LICTOR", LICTOR).env("LICTOR_NET", &example.net).env("LICTOR_PORT", &port);
+            shell.env("LICTOR", lictor_path()).env("LICTOR_NET", &example.net).env("LICTOR_PORT", &port);
             run(shell.env("LICTOR_DATA", &*example.data)).text()
         };
         let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::{Folder, LICTOR, fresh_network, piped, require, run};
+use crate::support::{Folder, fresh_network, lictor_path, piped, require, run};
 
 /// One row of each kind of workload, and the unit of its figure.
 const ROWS: [(&str, &str); 10] = [
@@ -24,7 +24,7 @@ fn comparison_measures_secured_agents_and_removes_their_files() {
     let (temporary, output) = (Folder::new(), Folder::new());
     let [first, second, third] = fresh_network();
     let mut command = piped("benches/compare");
-    command.arg(format!("debug={LICTOR}")).arg(format!("--net={first}.{second}.{third}"));
+    command.arg(format!("debug={}", lictor_path())).arg(format!("--net={first}.{second}.{third}"));
     command.args(["--tiny", "--secure", "--seconds=0.2", "--agents=2"]);
     command.arg("--only=memory,kv-different,health-tag,dns-udp,write-1,services-tenfold,blocking,agents*");
     command.arg("--svg").arg(output.join("chart.svg")).env("TMPDIR", &temporary);

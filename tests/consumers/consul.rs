@@ -14,8 +14,8 @@ use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, Folder, LICTOR, Process, authority::Authority, fresh_address, host::Host, installed, jwt::Issuer,
-    piped, program_without_mesh, request, run, run_cli, security::ROOT, try_request, wait_for,
+    Agent, Folder, Process, authority::Authority, fresh_address, host::Host, installed, jwt::Issuer,
+    lictor_path, piped, program_without_mesh, request, run, run_cli, security::ROOT, try_request, wait_for,
 };
 
 /// Returns a command that uses the agent at this address, and does not check for updates.
@@ -110,7 +110,7 @@ pub fn datacenter(hcl: &str) -> (Host, Host) {
 #[test]
 fn consul_and_lictor_save_and_restore_snapshots_of_lictor() {
     let Some(consul) = program() else { return };
-    let (consul, current) = (&*consul, Path::new(LICTOR));
+    let (consul, current) = (&*consul, Path::new(lictor_path()));
     let (server, client) = datacenter("connect { enabled = false }");
     check_snapshot(&client, [consul, consul, consul]);
     check_snapshot(&server, [consul, current, current]);
@@ -126,7 +126,7 @@ fn older_program_handles_snapshots_without_the_mesh() {
     let (Some(consul), Some(older)) = (program(), program_without_mesh()) else { return };
     let (server, client) = datacenter("connect { enabled = false }");
     check_snapshot(&client, [&older, &older, &older]);
-    check_snapshot(&server, [Path::new(LICTOR), &older, &consul]);
+    check_snapshot(&server, [Path::new(lictor_path()), &older, &consul]);
 
     let (server, _client) = datacenter_with_authority();
     let folder = Folder::new();

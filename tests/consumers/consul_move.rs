@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::{
     consul::{command, program, start_agent},
     support::{
-        Folder, LICTOR, Process, ask_tcp, fresh_address, piped, run, run_with_input, security::ROOT,
+        Folder, Process, ask_tcp, fresh_address, lictor_path, piped, run, run_with_input, security::ROOT,
         try_request, wait_for,
     },
 };
@@ -212,7 +212,7 @@ impl Manual {
     fn command(&self, host: &Host, words: &[&str]) -> Command {
         let mut started = match words[0] {
             "consul" => command(&self.consul, host.http()),
-            "lictor" => piped(LICTOR),
+            "lictor" => piped(lictor_path()),
             other => piped(other),
         };
         started.args(&words[1..]).current_dir(&self.home).env("LICTOR_DIR", host.etc.join("lictor.d"));

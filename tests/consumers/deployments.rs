@@ -4,7 +4,7 @@ use std::{fs, process::Command};
 
 use serde_json::Value;
 
-use crate::support::{Finished, Folder, LICTOR, Process, examples, require, run, site::Site};
+use crate::support::{Finished, Folder, Process, examples, lictor_path, require, run, site::Site};
 
 /// Returns the first code block in a language that follows a heading of the manual.
 pub(crate) fn manual_block(page: &str, heading: &str, language: &str) -> String {
@@ -91,7 +91,7 @@ fn script_for_deployments_stops_at_the_first_bad_host() {
     let deploy = |release: &str, script: &str| {
         folder.write("release", release);
         let mut shell = Command::new("sh");
-        shell.args(["-c", &format!("{functions}{script}")]).current_dir(&folder).env("LICTOR", LICTOR);
+        shell.args(["-c", &format!("{functions}{script}")]).current_dir(&folder).env("LICTOR", lictor_path());
         let finished = run(shell.envs(hosts.iter().map(|host| (host.name, host.folder.to_path_buf()))));
         println!("{}", finished.text());
         let restarted = finished.stdout.lines().filter_map(|line| line.strip_prefix("restarted "));

@@ -18,8 +18,8 @@ use hickory_proto::{
 use crate::{
     resolvers::{free_address, start_server},
     support::{
-        Agent, DEADLINE, Folder, LICTOR, Process, SetOnDrop, ask_tcp, authority::Authority, exchange_tcp,
-        exchange_udp, fresh_address, piped, query_with_edns, require, run, run_cli, spawn,
+        Agent, DEADLINE, Folder, Process, SetOnDrop, ask_tcp, authority::Authority, exchange_tcp,
+        exchange_udp, fresh_address, lictor_path, piped, query_with_edns, require, run, run_cli, spawn,
         unbound::long_timeouts, wait_for,
     },
 };
@@ -49,7 +49,7 @@ impl Keys {
     }
 
     fn lictor(&self, line: &str) -> String {
-        run(piped(LICTOR).args(line.split(' ')).current_dir(&self.0)).success()
+        run(piped(lictor_path()).args(line.split(' ')).current_dir(&self.0)).success()
     }
 
     fn config(&self, signing: &str, published: &[&str]) -> String {

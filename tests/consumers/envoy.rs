@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, env, fs, net::SocketAddr, os::unix::fs::symlink
 use serde_json::{Value, json};
 
 use crate::support::{
-    Backend, ENVOY, Envoy, Folder, LICTOR, Process, cli, envoy_program, host::Host, piped, repository,
+    Backend, ENVOY, Envoy, Folder, Process, cli, envoy_program, host::Host, lictor_path, piped, repository,
     require, run, try_request, wait_for,
 };
 
@@ -154,7 +154,7 @@ fn envoys_in_secured_datacenters_obey_intentions_splits_and_failover() {
 fn commands_of_the_manual_work() {
     require!(ENVOY, "curl", "python3", "nsenter", "unshare --net ip link set lo up");
     let programs = Folder::new();
-    symlink(LICTOR, programs.join("lictor")).unwrap();
+    symlink(lictor_path(), programs.join("lictor")).unwrap();
     symlink(envoy_program(), programs.join("envoy")).unwrap();
     let network = Process::start(piped("unshare").args([
         "--net",

@@ -20,8 +20,8 @@ use serde_json::json;
 
 use crate::deployments::manual_block;
 use crate::support::{
-    DEADLINE, Folder, LICTOR, Process, examples, fresh_address, installed, programs::Datacenter, require,
-    run, run_with_input, try_request, wait_for,
+    DEADLINE, Folder, Process, examples, fresh_address, installed, lictor_path, programs::Datacenter,
+    require, run, run_with_input, try_request, wait_for,
 };
 
 /// Port of the proxies in the examples.
@@ -104,8 +104,11 @@ fn nginx_is_reloaded_if_instances_change() {
     let readme = fs::read_to_string(examples().join("reload/README.md")).unwrap();
     let command = readme.lines().find(|line| line.starts_with("lictor watch ")).expect("a command");
     let file = test.folder.join("web-upstream.conf");
-    let command =
-        command.replace("/etc/nginx/conf.d", test.folder.to_str().unwrap()).replacen("lictor", LICTOR, 1);
+    let command = command.replace("/etc/nginx/conf.d", test.folder.to_str().unwrap()).replacen(
+        "lictor",
+        lictor_path(),
+        1,
+    );
     let token = test.datacenter.token("lictor watch", "watch");
     test.datacenter.assert_refused(&token, &["PUT /v1/agent/service/deregister/web-1", "GET /v1/kv/a"]);
     let mut watch = Command::new("sh");

@@ -5,7 +5,7 @@ use std::{ffi::OsStr, fs};
 use fastrand::Rng;
 use serde_json::{Value, json};
 
-use crate::support::{Agent, Folder, LICTOR, installed, piped, run, wait_for};
+use crate::support::{Agent, Folder, installed, lictor_path, piped, run, wait_for};
 
 #[rustfmt::skip]
 const STRING_PARTS: &[&str] = &[
@@ -120,7 +120,7 @@ fn generated_hcl_means_the_same_as_in_consul() {
         let text =
             format!("Kind = \"proxy-defaults\"\nName = \"global\"\nConfig {{\n{}\n}}\n", members.concat());
         fs::write(folder.join("entry.hcl"), text.replace('\n', line_end)).unwrap();
-        let (expected, found) = (read_by(consul.as_ref()), read_by(LICTOR.as_ref()));
+        let (expected, found) = (read_by(consul.as_ref()), read_by(lictor_path().as_ref()));
         for (at, member) in members.iter().enumerate() {
             let key = format!("k{at}");
             assert!(!expected[&key].is_null(), "seed {seed}: Consul has not read {member:?}");

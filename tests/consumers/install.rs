@@ -40,12 +40,12 @@ fn linked_program() -> &'static Path {
         let this_program = std::env::current_exe().unwrap();
         let crates = this_program.parent().unwrap();
         let files = fs::read_dir(crates).unwrap().map(|entry| entry.unwrap());
-        let is_library = |name: &str| name.starts_with("liblictor-") && name.ends_with(".rlib");
+        let is_library = |name: &str| name.starts_with("liblictor_cli-") && name.ends_with(".rlib");
         let libraries = files.filter(|file| is_library(&file.file_name().to_string_lossy()));
         let newest = libraries.max_by_key(|file| file.metadata().unwrap().modified().unwrap()).unwrap();
         let mut rustc = piped("rustc");
         rustc.args(["src/main.rs", "--edition=2024", "-Ctarget-feature=+crt-static", "-o"]).arg(&path);
-        rustc.arg(format!("--extern=lictor={}", newest.path().display()));
+        rustc.arg(format!("--extern=lictor_cli={}", newest.path().display()));
         rustc.arg(format!("-Ldependency={}", crates.display())).current_dir(repository());
         Process::start(&mut rustc).finish(20 * DEADLINE).success();
         path

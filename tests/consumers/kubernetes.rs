@@ -6,11 +6,11 @@ use hickory_proto::rr::RecordType::{A, AAAA, SRV};
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, Folder, LICTOR, MOUNTS, Process, fresh_address,
+    Agent, Folder, MOUNTS, Process, fresh_address,
     host::Host,
     installed,
     kubernetes::{ADMIN_TOKEN, Kubernetes},
-    piped, repository, require, run, run_cli, try_ask, wait_for,
+    lictor_path, piped, repository, require, run, run_cli, try_ask, wait_for,
 };
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -165,7 +165,7 @@ fn server_in_a_pod_needs_no_kubeconfig(cluster: &Kubernetes, token: &str, folder
     let script = r#"to=/var/run/secrets/kubernetes.io/serviceaccount
         mount -t tmpfs none /var/run && mkdir -p $to && cp token ca.crt $to && exec "$0" "$@""#;
     let mut command = piped("unshare");
-    command.args(["--mount", "sh", "-c", script, LICTOR]).current_dir(folder);
+    command.args(["--mount", "sh", "-c", script, lictor_path()]).current_dir(folder);
     command
         .env("KUBERNETES_SERVICE_HOST", cluster.address.to_string())
         .env("KUBERNETES_SERVICE_PORT", "6443");

@@ -1,8 +1,5 @@
 //! Tests of agents together with the programs that users have: clients, resolvers, proxies, a browser and systemd.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 #[allow(dead_code, reason = "tests/faults uses other parts")]
 #[path = "../faults/containers/engine.rs"]
 mod engine;
@@ -54,3 +51,5 @@ mod templated_policies;
 mod tls;
 mod tools;
 mod validating_recursor;
+
+use lictor_test_support as support;

@@ -2,7 +2,7 @@
 //! over `/etc`.
 #![cfg(target_os = "linux")]
 
-use crate::support::{Folder, LICTOR, examples, piped, require, run};
+use crate::support::{Folder, examples, lictor_path, piped, require, run};
 
 const NAMESPACES: &str = "unshare --mount --net true";
 
@@ -38,7 +38,7 @@ fn run_script(script: &str) -> String {
     let (folder, mut command) = (Folder::new(), piped("unshare"));
     command.args(["-mn", "sh", "-c", &format!("{PRELUDE}{script}")]);
     command
-        .env("LICTOR", LICTOR)
+        .env("LICTOR", lictor_path())
         .env("FOLDER", &folder)
         .env("SHIPPED", examples().join("systemd/lictor.hcl"));
     let output = run(command.env_remove("CONSUL_HTTP_ADDR"));

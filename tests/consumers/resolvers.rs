@@ -21,8 +21,8 @@ use hickory_proto::{
 };
 
 use crate::support::{
-    Agent, Folder, LICTOR, MOUNTS, Process, ask, ask_tcp, ask_with_edns, examples, piped, require, resolved,
-    unbound::long_timeouts, wait_for,
+    Agent, Folder, MOUNTS, Process, ask, ask_tcp, ask_with_edns, examples, lictor_path, piped, require,
+    resolved, unbound::long_timeouts, wait_for,
 };
 
 const RESOLVERS: [&str; 5] = ["systemd-resolved", "dnsmasq", "unbound", "bind", "resolv.conf"];
@@ -155,7 +155,7 @@ fn dns_command_without_a_subcommand_prints_help() {
         (&["dns", "-help"], 0),
         (&["dns", "install", "-apply", "-undo"], 1),
     ] {
-        let output = Command::new(LICTOR).args(arguments).output().unwrap();
+        let output = Command::new(lictor_path()).args(arguments).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{arguments:?}");
         let output = if code == 0 { output.stdout } else { output.stderr };
         assert!(String::from_utf8_lossy(&output).contains("dns install"), "{arguments:?}");
@@ -272,7 +272,9 @@ fn resolv_conf_that_is_a_mount_is_written_in_place() {
         let script = r#"mount --bind "$1" "$2" && shift 2 && exec "$@""#;
         let mut command = Command::new("unshare");
         command.args(["-m", "sh", "-c", script, "sh"]).args([&mounted, &path]);
-        command.args([LICTOR, "dns", "install", &format!("-root={}", root.0.display())]).args(arguments);
+        command
+            .args([lictor_path(), "dns", "install", &format!("-root={}", root.0.display())])
+            .args(arguments);
         let output = command.output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
@@ -410,7 +412,7 @@ diff -r /run/before /etc/bind
 echo restored
 "#;
     let mut command = Command::new("unshare");
-    command.args(["-mn", "sh", "-c", script]).env("LICTOR", LICTOR).env("FOLDER", &folder);
+    command.args(["-mn", "sh", "-c", script]).env("LICTOR", lictor_path()).env("FOLDER", &folder);
     let output = command.output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -446,7 +448,7 @@ impl Root {
     }
 
     fn try_install(&self, arguments: &[&str]) -> Output {
-        let mut command = Command::new(LICTOR);
+        let mut command = Command::new(lictor_path());
         command.args(["dns", "install", &format!("-root={}", self.0.display())]).args(arguments);
         command.output().unwrap()
     }

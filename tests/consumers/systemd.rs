@@ -11,7 +11,7 @@ use std::{
 use hickory_proto::rr::RecordType;
 
 use crate::support::{
-    Agent, DEADLINE, Folder, LICTOR, ask, examples, fresh_address, request, require, wait_for,
+    Agent, DEADLINE, Folder, ask, examples, fresh_address, lictor_path, request, require, wait_for,
 };
 
 const WEB: &[(&str, &str)] = &[("web.hcl", "service {\n  name = \"web\"\n  port = 80\n}\n")];
@@ -29,7 +29,7 @@ fn inherited_sockets_are_used() {
     // The sockets stay open in the test, so that a second agent can use them.
     for _ in 0..2 {
         let mut command = Command::new("sh");
-        command.args(["-c", script, "sh", LICTOR]).env("LOG", &log);
+        command.args(["-c", script, "sh", lictor_path()]).env("LOG", &log);
         command.env("LISTEN_FDS", "5").env("LISTEN_FDNAMES", "dns:dns:http:x:lictor.socket");
         command.stdin(Stdio::from(OwnedFd::from(tcp.try_clone().unwrap())));
         command.stdout(Stdio::from(OwnedFd::from(udp.try_clone().unwrap())));
@@ -63,7 +63,11 @@ fn first_query_starts_the_agent() {
     require!("systemd-socket-activate");
     let address = fresh_address();
     let mut command = Command::new("systemd-socket-activate");
-    command.arg(format!("--listen={address}:8600")).args(["--datagram", "--fdname=lictor.socket", LICTOR]);
+    command.arg(format!("--listen={address}:8600")).args([
+        "--datagram",
+        "--fdname=lictor.socket",
+        lictor_path(),
+    ]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let agent = Agent::launch(command, address, &["-dev"], WEB);
     agent.wait_for_log("Listening on");
@@ -83,7 +87,7 @@ fn agent_notifies_the_service_manager() {
     let path = folder.join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
     manager.set_read_timeout(Some(DEADLINE)).unwrap();
-    let mut command = Command::new(LICTOR);
+    let mut command = Command::new(lictor_path());
     command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "20000");
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut agent = Agent::launch(command, fresh_address(), &["-dev"], WEB);
@@ -127,7 +131,7 @@ fn systemd_accepts_the_example_units() {
     ] {
         let text = fs::read_to_string(examples().join("systemd").join(unit)).unwrap();
         let own = folder.join(unit);
-        fs::write(&own, text.replace("/usr/local/bin/lictor", LICTOR)).unwrap();
+        fs::write(&own, text.replace("/usr/local/bin/lictor", lictor_path())).unwrap();
         verify.arg(own);
     }
     let output = verify.output().unwrap();
@@ -138,6 +142,6 @@ fn systemd_accepts_the_example_units() {
 #[test]
 fn example_configuration_is_valid() {
     let file = examples().join("systemd/lictor.hcl");
-    let output = Command::new(LICTOR).arg("validate").arg(file).output().unwrap();
+    let output = Command::new(lictor_path()).arg("validate").arg(file).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{LICTOR, first_released_program, host::Host, program_without_named_ports, wait_for};
+use crate::support::{
+    first_released_program, host::Host, lictor_path, program_without_named_ports, wait_for,
+};
 
 const SECRET: &str = "00000001-1111-4000-8000-000000000000";
 
@@ -83,7 +85,7 @@ fn template_for_nomad_is_refused_until_the_last_server_is_upgraded() {
     assert_eq!(role["TemplatedPolicies"][0]["TemplateVariables"], json!({"Name": "web"}));
 
     older.kill();
-    older.program = LICTOR.into();
+    older.program = lictor_path().into();
     older.start(&[leader.address], &arguments);
     let create = || leader.request("PUT", "/v1/acl/token", &nomad_token());
     wait_for("the token", || (create().0 == 200).then_some(()), || format!("{:?}", create()));

@@ -14,13 +14,13 @@ use std::{
 use http_body_util::{BodyExt, Empty};
 use hyper::{Request, StatusCode, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use lictor::net::tls::{AuthorityFiles, IdentityFiles, TrustedServers, client_config, provider};
+use lictor_io::net::tls::{AuthorityFiles, IdentityFiles, TrustedServers, client_config, provider};
 use rustls::{DEFAULT_VERSIONS, pki_types::ServerName};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::support::{
-    self, Agent, DEADLINE, ExampleCluster, Folder, LICTOR, Process, certificate, examples, fresh_address,
-    piped, require, until, wait_for,
+    self, Agent, DEADLINE, ExampleCluster, Folder, Process, certificate, examples, fresh_address,
+    lictor_path, piped, require, until, wait_for,
 };
 
 /// Runs a program in a directory and returns its output. The program must succeed.
@@ -33,7 +33,7 @@ fn run(folder: &Path, line: &str) -> String {
 /// Runs a program in a directory. Returns whether it succeeded, and its output.
 fn try_run(folder: &Path, line: &str) -> (bool, String) {
     let (program, arguments) = line.split_once(' ').unwrap();
-    let program = if program == "lictor" { LICTOR } else { program };
+    let program = if program == "lictor" { lictor_path() } else { program };
     let output = support::run(piped(program).args(arguments.split(' ')).current_dir(folder));
     (output.is_success(), output.text())
 }
@@ -132,7 +132,7 @@ fn check_example(name: &str) {
     let cluster = ExampleCluster::new(name);
     let (readme, folder) = (cluster.readme(), examples().join(name));
     // The test uses another directory than `data`, and prints the exit code of each command.
-    let mut script = format!("PATH={}:$PATH\n", Path::new(LICTOR).parent().unwrap().display());
+    let mut script = format!("PATH={}:$PATH\n", Path::new(lictor_path()).parent().unwrap().display());
     let mut commands = Vec::new();
     for block in readme.split("```\n").skip(1).step_by(2) {
         for line in block.lines() {
@@ -157,7 +157,7 @@ fn check_example(name: &str) {
         .current_dir(&folder)
         .env("EXAMPLE", &folder)
         .env("LICTOR_NET", &cluster.net);
-    command.env("LICTOR_DATA", &cluster.data).env("LICTOR", LICTOR);
+    command.env("LICTOR_DATA", &cluster.data).env("LICTOR", lictor_path());
     let output =
         Process::start(command.stdout(Stdio::piped()).stderr(Stdio::null())).finish(4 * DEADLINE).stdout;
     let outputs: Vec<&str> = output.split("|\n").collect();
@@ -282,7 +282,7 @@ fn inherited_socket_is_used_for_https() {
     let socket = TcpListener::bind((address, 8501)).unwrap();
     let script = "export LISTEN_PID=$$ LISTEN_FDS=1 LISTEN_FDNAMES=https; exec 3<&0; exec \"$@\"";
     let mut command = Command::new("sh");
-    command.args(["-c", script, "sh", LICTOR]).stdin(OwnedFd::from(socket));
+    command.args(["-c", script, "sh", lictor_path()]).stdin(OwnedFd::from(socket));
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let hcl = certificates.hcl("").replace("https = 8501", "https = -1");
     let agent = Agent::launch(command, address, &["-dev", "-hcl", &hcl], &[]).running();
@@ -335,7 +335,7 @@ fn commands_connect_over_https() {
         assert!(!succeeded && text.contains(expected), "{line}: {text}");
     }
     let with_variables = |variables: &[(&str, &str)]| {
-        let mut command = Command::new(LICTOR);
+        let mut command = Command::new(lictor_path());
         command.arg("members").current_dir(&certificates.0);
         command.env("CONSUL_HTTP_ADDR", format!("{}:8501", agent.address)).env("CONSUL_HTTP_SSL", "true");
         command.env("CONSUL_CLIENT_CERT", "dc1-cli-consul-0.pem");

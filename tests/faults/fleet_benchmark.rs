@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::support::{LICTOR, Process, piped, require};
+use crate::support::{Process, lictor_path, piped, require};
 
 #[test]
 fn benchmark_starts_invited_hosts_and_measures_a_removal() {
     require!("python3", "nft", "unshare --net --pid --fork --mount-proc true");
     let mut command = piped("benches/fleet");
-    command.arg(format!("debug={LICTOR}")).args(["--hosts=4", "--quota=1", "--only=remove"]);
+    command.arg(format!("debug={}", lictor_path())).args(["--hosts=4", "--quota=1", "--only=remove"]);
     let table = Process::start(&mut command).finish(Duration::from_secs(400)).success();
 
     let figure = |row: &str| -> f64 {

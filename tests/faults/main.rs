@@ -1,9 +1,6 @@
 //! Tests of real agents while things fail: kills, full disks, partitions and floods. Most of them run in network
 //! namespaces, and need root, `ip` and `nft`. They are a program of their own, so that their load disturbs no other test.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 #[allow(dead_code, reason = "the simulator uses other parts")]
 mod api;
 mod history;
@@ -28,3 +25,5 @@ mod patroni;
 mod released;
 mod shared_reads;
 mod two_datacenters;
+
+use lictor_test_support as support;

@@ -10,12 +10,12 @@ use std::{
 
 use crate::network::Network;
 use crate::support::{
-    Folder, LICTOR, Process,
+    Folder, Process,
     host::{
         Host, NAMES, addresses, check_failover, create_datacenter, lead_where_requests_arrive, leader,
         time_until,
     },
-    require, run, wait_for,
+    lictor_path, require, run, wait_for,
 };
 
 const HOSTS: usize = 4;
@@ -49,7 +49,7 @@ expect 198.51.100.1 REFUSED
 echo followed
 "#;
     let mut command = Command::new("unshare");
-    command.args(["-n", "sh", "-c", script]).env("LICTOR", LICTOR);
+    command.args(["-n", "sh", "-c", script]).env("LICTOR", lictor_path());
     let output = command.stderr(Stdio::piped()).output().unwrap();
     let (out, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(out.contains("followed"), "{out}{errors}");
@@ -191,7 +191,7 @@ fn check_disconnected_leader(network: &Hosts) {
 fn open_port_is_a_note_in_the_status() {
     Hosts::run(|Hosts(network)| {
         let folder = Folder::new();
-        let lictor = || network.command(1, Path::new(LICTOR));
+        let lictor = || network.command(1, Path::new(lictor_path()));
         let mut command = lictor();
         command
             .args(["agent", "-server", "-bootstrap", "-node=oak", &folder.data_flag()])

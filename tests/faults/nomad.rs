@@ -5,8 +5,8 @@ use std::{env, fs, os::unix::fs::symlink, path::Path};
 use crate::{
     network::Network,
     support::{
-        ENVOY, Folder, LICTOR, Process, envoy_program, installed, piped, programs::Datacenter, repository,
-        require, run, try_request, wait_for,
+        ENVOY, Folder, Process, envoy_program, installed, lictor_path, piped, programs::Datacenter,
+        repository, require, run, try_request, wait_for,
     },
 };
 
@@ -112,7 +112,9 @@ fn start_agent(program: &Path, folder: &Folder, lictor_dir: &Path) -> Process {
     folder.write("nomad.hcl", CONFIG);
     let programs = folder.join("bin");
     fs::create_dir(&programs).unwrap();
-    for (name, target) in [("nomad", program), ("consul", Path::new(LICTOR)), ("envoy", &envoy_program())] {
+    for (name, target) in
+        [("nomad", program), ("consul", Path::new(lictor_path())), ("envoy", &envoy_program())]
+    {
         symlink(target, programs.join(name)).unwrap();
     }
     let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap());

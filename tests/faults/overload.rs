@@ -15,7 +15,7 @@ use std::{
 
 use hickory_proto::rr::RecordType;
 
-use crate::support::{self, Agent, LICTOR, query_packet, resident_bytes, wait_for};
+use crate::support::{self, Agent, lictor_path, query_packet, resident_bytes, wait_for};
 
 const WEB: &str = "services { name = \"web\" port = 80 address = \"10.9.9.9\" }";
 
@@ -169,7 +169,7 @@ fn unknown_names_and_malformed_packets_use_no_memory() {
 fn agent_raises_its_limit_of_file_descriptors() {
     let mut shell = Command::new("sh");
     let script = "ulimit -Sn 300; exec \"$0\" \"$@\"";
-    shell.args(["-c", script, LICTOR]);
+    shell.args(["-c", script, lictor_path()]);
     shell.stdout(Stdio::piped()).stderr(Stdio::piped());
     let agent = Agent::launch(shell, support::fresh_address(), &["-dev"], &[]).running();
     let limits = fs::read_to_string(format!("/proc/{}/limits", agent.id())).unwrap();

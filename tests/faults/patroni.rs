@@ -5,7 +5,7 @@ use std::{env, fs};
 
 use crate::{
     network::Network,
-    support::{DEADLINE, Folder, LICTOR, Process, examples, installed, piped, require},
+    support::{DEADLINE, Folder, Process, examples, installed, lictor_path, piped, require},
 };
 
 /// Prints the decisions about three rights of the token that Patroni uses on the host `fir`.
@@ -93,7 +93,7 @@ fn dns_follows_a_switchover_after_the_leader_is_killed() {
         ]);
         command.args(["sh", "-ec", &script]).current_dir(&example);
         command.env("PATH", format!("{}/bin:{}", packages.display(), env::var("PATH").unwrap()));
-        command.env("PYTHONPATH", &packages).env("LICTOR", LICTOR).env("LICTOR_DATA", &data);
+        command.env("PYTHONPATH", &packages).env("LICTOR", lictor_path()).env("LICTOR_DATA", &data);
         let output = Process::start(&mut command).finish(15 * DEADLINE);
         let text = output.text();
         println!("{text}");

@@ -1,7 +1,7 @@
 //! A client agent of the released version in a datacenter of the current one. The simulator cannot run it.
 
 use crate::{
-    support::{LICTOR, program_without_named_ports, released_program},
+    support::{lictor_path, program_without_named_ports, released_program},
     world::{Host, World},
     writes,
 };
@@ -13,9 +13,10 @@ fn every_kind_of_write_works_through_a_released_client_agent() {
     World::run(&[(1, 1), (1, 0)], "", |world| {
         let client = 1;
         world.wipe(client);
-        for (program, scopes) in
-            [(released, &["datacenter", "agent", "primary", "mesh"][..]), (LICTOR.into(), &["agent", "mesh"])]
-        {
+        for (program, scopes) in [
+            (released, &["datacenter", "agent", "primary", "mesh"][..]),
+            (lictor_path().into(), &["agent", "mesh"]),
+        ] {
             world.hosts[client].program = program;
             world.start(client);
             world.datacenters().iter().for_each(|it| world.wait_for_web(&world.all(), it, &world.agents(it)));

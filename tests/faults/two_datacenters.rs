@@ -6,7 +6,7 @@ use hickory_proto::rr::RecordType;
 use serde_json::Value;
 
 use crate::network::Network;
-use crate::support::{self, Folder, LICTOR, examples, request, try_ask, wait_for};
+use crate::support::{self, Folder, examples, lictor_path, request, try_ask, wait_for};
 
 /// A replica has an age once its first copy is complete.
 fn wait_for_replica_of_south() {
@@ -29,7 +29,7 @@ fn commands_of_the_example_work() {
         let run = |words: &str| {
             let mut command = Command::new("sh");
             command.args(["-c", words]).current_dir(&folder).env("LICTOR_DATA", &data);
-            command.env("LICTOR", LICTOR).env("CONSUL_HTTP_ADDR", "127.0.3.4:8500");
+            command.env("LICTOR", lictor_path()).env("CONSUL_HTTP_ADDR", "127.0.3.4:8500");
             support::run(&mut command).success()
         };
         let readme = fs::read_to_string(folder.join("README.md")).unwrap();
@@ -41,7 +41,7 @@ fn commands_of_the_example_work() {
             if line.starts_with("./cluster ") {
                 run(line);
             } else if line.starts_with("lictor ") {
-                let output = run(&line.replacen("lictor", LICTOR, 1));
+                let output = run(&line.replacen("lictor", lictor_path(), 1));
                 match line.contains("members") {
                     true => assert_eq!(output.lines().count(), 7, "{output}"),
                     false => assert_eq!(output, "north\nsouth\n"),

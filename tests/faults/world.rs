@@ -20,7 +20,7 @@ use crate::{
     api::Api,
     network::Network,
     support::{
-        Folder, LICTOR, Process, copy_folder,
+        Folder, Process, copy_folder, lictor_path,
         security::{self, ROOT},
         system::{Instant, say, thread},
     },
@@ -141,7 +141,7 @@ impl World {
             is_server,
             is_read_replica: false,
             is_invited: false,
-            program: LICTOR.into(),
+            program: lictor_path().into(),
             config: String::new(),
             address: Ipv4Addr::UNSPECIFIED,
             api: Api(self.network.add(at)),
@@ -390,7 +390,7 @@ impl World {
 
     /// Returns a `lictor` command that runs on a host and uses its agent with all rights.
     pub fn cli(&self, at: usize, words: &[&str]) -> Command {
-        let mut command = self.network.command(at, Path::new(LICTOR));
+        let mut command = self.network.command(at, Path::new(lictor_path()));
         command.args(words).env("CONSUL_HTTP_TOKEN", ROOT);
         command.env("CONSUL_HTTP_ADDR", self.api(at).http().to_string()).stdin(Stdio::null());
         command

@@ -9,7 +9,7 @@ use std::{
 
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 
-use crate::support::{Agent, Folder, LICTOR, ask, fresh_address, wait_for};
+use crate::support::{Agent, Folder, ask, fresh_address, lictor_path, wait_for};
 
 /// Returns the path and the text of each page.
 fn pages() -> Vec<(PathBuf, String)> {
@@ -227,7 +227,7 @@ fn configuration_examples_are_valid() {
         for example in text.split("```hcl\n").skip(1).filter_map(|rest| rest.split("```").next()) {
             examples += 1;
             // Some examples are the rules of a policy instead.
-            if lictor::acl::Rules::parse(example).is_ok() {
+            if lictor_catalog::acl::Rules::parse(example).is_ok() {
                 continue;
             }
             let file = folder.join("example.hcl");
@@ -321,5 +321,5 @@ fn check_name(agent: &Agent, row: &[&str]) -> Result<(), String> {
 }
 
 fn lictor(arguments: &[&str]) -> Output {
-    Command::new(LICTOR).args(arguments).output().unwrap()
+    Command::new(lictor_path()).args(arguments).output().unwrap()
 }

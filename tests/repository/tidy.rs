@@ -193,14 +193,11 @@ fn crates() -> Vec<PathBuf> {
     entries.filter(|path| path.is_dir()).collect()
 }
 
-/// An item has one path, so that a reader finds the crate that defines it. The root names what it publishes, so that
-/// an item does not become a part of its interface by accident.
+/// An item has one path, so that a reader finds the crate that defines it.
 #[test]
-fn only_the_root_reexports_items_of_other_crates() {
+fn no_crate_reexports_items_of_another_one() {
     for (file, text) in sources("src") {
-        let mut reexports = text.split("pub use lictor_").skip(1).filter_map(|rest| rest.split(';').next());
-        let is_allowed = |tree: &str| file == Path::new("src/lib.rs") && !tree.contains('*');
-        assert_eq!(reexports.find(|tree| !is_allowed(tree)), None, "{}", file.display());
+        assert_eq!(text.lines().find(|line| line.contains("pub use lictor_")), None, "{}", file.display());
     }
 }
 

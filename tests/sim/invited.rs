@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{
     site::sleep,
-    support::{Finished, LICTOR, run, security::ROOT},
+    support::{Finished, lictor_path, run, security::ROOT},
     world::{PRIMARY, World},
 };
 
@@ -67,7 +67,7 @@ pub fn join_again(world: &mut World, datacenter: &str) {
     let server = world.servers(datacenter)[0];
     for at in world.agents(datacenter).into_iter().filter(|at| *at != server) {
         world.wait("a join", |world| {
-            let mut command = world.network.command(at, Path::new(LICTOR));
+            let mut command = world.network.command(at, Path::new(lictor_path()));
             command.args(["join", &world.hosts[server].address.to_string()]);
             output(run(command.env("LICTOR_DIR", &world.hosts[at].folder)))
         });
@@ -78,7 +78,7 @@ pub fn join_again(world: &mut World, datacenter: &str) {
 pub fn restore_first_server(world: &mut World, snapshot: &str) {
     world.kill(0);
     let folder = format!("-dir={}", world.hosts[0].folder.display());
-    let mut reset = world.network.command(0, Path::new(LICTOR));
+    let mut reset = world.network.command(0, Path::new(lictor_path()));
     run(reset.args(["reset", "-yes", "-local", "-force", &folder])).success();
     sleep(60);
     init(world, 0, &["-restore", snapshot, "-take-over"]).success();
@@ -100,7 +100,7 @@ fn join(world: &mut World, at: usize, is_first: bool) {
 
 fn init(world: &World, at: usize, arguments: &[&str]) -> Finished {
     let host = &world.hosts[at];
-    let mut command = world.network.command(at, Path::new(LICTOR));
+    let mut command = world.network.command(at, Path::new(lictor_path()));
     command.args(["init", &format!("-node={}", host.name), &format!("-client={}", host.api.0)]);
     run(command.arg(format!("-dir={}", host.folder.display())).args(arguments))
 }

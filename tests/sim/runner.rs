@@ -26,7 +26,7 @@ use nix::{
 };
 
 use crate::{exceptions::Counts, explore::Exploration, simulator};
-use lictor::syntax::parse_duration;
+use lictor_catalog::syntax::parse_duration;
 
 /// A function that a test runs in the simulator.
 #[derive(Clone)]

@@ -18,7 +18,7 @@ use crate::{
         now, tcp,
     },
     support::{
-        DEADLINE, Finished, Folder, LICTOR, MACHINE, Process, copy_folder, exchange_tcp, fresh_address,
+        DEADLINE, Finished, Folder, MACHINE, Process, copy_folder, exchange_tcp, fresh_address, lictor_path,
         machine, piped, query, run, system::thread, try_request, wait_for,
     },
 };
@@ -111,7 +111,7 @@ impl Site {
     }
 
     pub fn command(&self, words: &[&str]) -> Command {
-        let mut command = piped(LICTOR);
+        let mut command = piped(lictor_path());
         let directory = self.joined_data.as_deref().unwrap_or(&self.folder);
         command.args(words).env(MACHINE, self.address.to_string()).env("LICTOR_DIR", directory);
         command

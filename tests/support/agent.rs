@@ -9,8 +9,8 @@ use std::{
 use hickory_proto::rr::RecordType;
 
 use super::{
-    DEADLINE, Folder, LICTOR, Process, ask, ask_with_edns, exchange_bytes, fresh_address, is_stale, piped,
-    request, run, wait_for,
+    DEADLINE, Folder, Process, ask, ask_with_edns, exchange_bytes, fresh_address, is_stale, lictor_path,
+    piped, request, run, wait_for,
 };
 
 /// A running agent. It is killed, and its configuration is deleted, when this is dropped.
@@ -34,12 +34,12 @@ impl Agent {
 
     /// Like [`start_with`](Self::start_with), at an address that the files contain.
     pub fn start_at(address: Ipv4Addr, arguments: &[&str], files: &[(&str, &str)]) -> Agent {
-        Agent::launch(piped(LICTOR), address, arguments, files).running()
+        Agent::launch(piped(lictor_path()), address, arguments, files).running()
     }
 
     /// Starts an agent, and does not wait for it.
     pub fn spawn(arguments: &[&str], files: &[(&str, &str)]) -> Agent {
-        Agent::launch(piped(LICTOR), fresh_address(), arguments, files)
+        Agent::launch(piped(lictor_path()), fresh_address(), arguments, files)
     }
 
     /// Runs `command` with the arguments of an agent, and does not wait for it. The log is read from the piped streams.
@@ -156,12 +156,17 @@ impl DerefMut for Agent {
 
 /// Starts an agent with this node name in dev mode, and does not wait for it.
 pub fn spawn(address: Ipv4Addr, name: &str, arguments: &[&str]) -> Agent {
-    Agent::launch(piped(LICTOR), address, &[&["-dev", &format!("-node={name}")], arguments].concat(), &[])
+    Agent::launch(
+        piped(lictor_path()),
+        address,
+        &[&["-dev", &format!("-node={name}")], arguments].concat(),
+        &[],
+    )
 }
 
 /// Returns a `lictor` command that uses the agent with this HTTP address.
 pub fn cli(http: SocketAddr, words: &[&str]) -> Command {
-    let mut command = piped(LICTOR);
+    let mut command = piped(lictor_path());
     command.args(words).env("CONSUL_HTTP_ADDR", http.to_string()).env_remove("CONSUL_HTTP_TOKEN");
     command
 }

@@ -73,7 +73,7 @@ impl Issued {
     pub fn server_config(&self, protocol: &str) -> ServerConfig {
         let chain = vec![CertificateDer::from_pem_slice(self.certificate.as_bytes()).unwrap()];
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).unwrap();
-        let builder = ServerConfig::builder_with_provider(lictor::net::tls::provider());
+        let builder = ServerConfig::builder_with_provider(lictor_io::net::tls::provider());
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let mut config = builder.with_single_cert(chain, key).unwrap();
         config.alpn_protocols = vec![protocol.into()];

@@ -16,7 +16,7 @@ use super::{DEADLINE, Process, has, installed, piped, poll, request, wait_for};
 
 /// Directory into which `.ci/install` installs playwright-core.
 const MODULES: &str = "clients/browser/node_modules";
-const DRIVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/browser/driver.js");
+const DRIVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients/browser/driver.js");
 
 /// The running browser. It ends with the process of the tests, because its standard input is then closed.
 static BROWSER: LazyLock<(Process, SocketAddr)> = LazyLock::new(|| {

@@ -3,13 +3,14 @@
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use super::{Folder, LICTOR, piped, run};
+use super::{Folder, lictor_path, piped, run};
 
 /// Creates an authority, and a certificate for each of these arguments of `lictor tls cert create`.
 pub fn create(kinds: &[&str]) -> Folder {
     let folder = Folder::new();
-    let tls =
-        |words: &str| run(piped(LICTOR).arg("tls").args(words.split(' ')).current_dir(&*folder)).success();
+    let tls = |words: &str| {
+        run(piped(lictor_path()).arg("tls").args(words.split(' ')).current_dir(&*folder)).success()
+    };
     tls("ca create");
     for kind in kinds {
         tls(&format!("cert create {kind}"));

@@ -1,14 +1,11 @@
 //! Runs the scripts in `examples`.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::PathBuf};
 
-use super::{Folder, LICTOR, fresh_network, piped, run};
+use super::{Folder, fresh_network, lictor_path, piped, repository, run};
 
-pub fn examples() -> &'static Path {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/examples"))
+pub fn examples() -> PathBuf {
+    repository().join("examples")
 }
 
 /// An example with several agents. Its script `cluster` runs with addresses that no other running test uses. The agents
@@ -33,7 +30,7 @@ impl ExampleCluster {
     /// Runs the script. Returns its output, and whether it succeeded.
     pub fn run(&self, words: &[&str]) -> (String, bool) {
         let mut command = piped(self.folder.join("cluster"));
-        command.args(words).env("LICTOR", LICTOR);
+        command.args(words).env("LICTOR", lictor_path());
         let output = run(command.env("LICTOR_NET", &self.net).env("LICTOR_DATA", &*self.data));
         (output.text(), output.is_success())
     }

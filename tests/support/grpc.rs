@@ -8,7 +8,7 @@ use h2::{
     client::{ResponseFuture, SendRequest},
 };
 use hyper::{HeaderMap, Request};
-use lictor::net::tls::provider;
+use lictor_io::net::tls::provider;
 use prost::encoding::{decode_varint, encode_varint};
 use rustls::{
     ClientConfig, RootCertStore,

@@ -11,7 +11,7 @@ use hickory_proto::rr::RecordType;
 use serde_json::Value;
 
 use super::{
-    Agent, Folder, LICTOR, exchange, fresh_address, piped, run_cli, security,
+    Agent, Folder, exchange, fresh_address, lictor_path, piped, run_cli, security,
     system::{Instant, thread},
     try_ask, try_request, wait_for,
 };
@@ -42,7 +42,7 @@ impl Host {
             address: fresh_address(),
             agent: None,
             data: Folder::new(),
-            program: LICTOR.into(),
+            program: lictor_path().into(),
             environment: Vec::new(),
             namespace: None,
             is_secured: true,

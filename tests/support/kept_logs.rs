@@ -1,13 +1,15 @@
 //! Keeps the logs of the agents of a failed test.
 
-use std::{fs, io::Write, path::Path, thread};
+use std::{fs, io::Write, thread};
+
+use super::repository;
 
 /// Number of lines of each log that go into the output of the test, which may be all that remains of a run in CI.
 const PRINTED_LINES: usize = 120;
 
 /// Prints the end of a log, and appends all of it to a file with the name of the test.
 pub fn keep_log(source: &str, log: &str) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/failed-tests");
+    let folder = repository().join("target/failed-tests");
     let path =
         folder.join(format!("{}.log", thread::current().name().unwrap_or("unnamed").replace("::", "-")));
     let written = fs::create_dir_all(&folder)

@@ -51,7 +51,7 @@ impl Kubernetes {
         let ca = fs::read_to_string(folder.join(CA_FILE)).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap()).unwrap();
-        let tls = ClientConfig::builder_with_provider(lictor::net::tls::provider());
+        let tls = ClientConfig::builder_with_provider(lictor_io::net::tls::provider());
         let tls = tls.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
         let flags = format!(
             "--data-dir=etcd --listen-client-urls=http://{address}:2379 --advertise-client-urls=http://{address}:2379

@@ -9,8 +9,9 @@ use std::{
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 
 use super::{
-    LICTOR, SetOnDrop,
+    SetOnDrop,
     host::{Host, NAMES, ONE_OF_THREE, addresses, create_datacenter},
+    lictor_path,
     system::thread,
     try_ask, wait_for,
 };
@@ -82,7 +83,7 @@ pub fn check_rolling_restart(program: &Path) {
             let mut agent = host.agent.take().unwrap();
             agent.signal("TERM");
             agent.exit_code();
-            host.program = LICTOR.into();
+            host.program = lictor_path().into();
             host.start(&join, ONE_OF_THREE);
             host.wait_for_voters(&NAMES);
             wait_for_writes(&confirmed, &fir);

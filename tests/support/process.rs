@@ -6,7 +6,7 @@ use std::{
     io::{self, BufRead, BufReader, Read, Write},
     path::PathBuf,
     process::{Child, Command, Stdio},
-    sync::{Arc, Mutex},
+    sync::{Arc, LazyLock, Mutex},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -22,8 +22,14 @@ use super::{
     wait::{DEADLINE, poll, wait_for},
 };
 
-/// Path of the program under test.
-pub const LICTOR: &str = env!("CARGO_BIN_EXE_lictor");
+/// Returns the path of the program under test.
+pub fn lictor_path() -> &'static str {
+    static PATH: LazyLock<String> = LazyLock::new(|| {
+        std::env::var("CARGO_BIN_EXE_lictor")
+            .expect("`cargo test` and `cargo bench` set CARGO_BIN_EXE_lictor")
+    });
+    &PATH
+}
 
 /// Returns a command without input, whose output a [`Process`] collects.
 pub fn piped(program: impl AsRef<OsStr>) -> Command {

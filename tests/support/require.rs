@@ -17,14 +17,14 @@ use super::{piped, run, skipped};
 pub const MOUNTS: &str = "unshare --mount true";
 
 /// Returns from the test unless all requirements are met. See [`has`].
+#[macro_export]
 macro_rules! require {
     ($($requirement:expr),+) => {
-        if !($($crate::support::has($requirement))&&+) {
+        if !($($crate::has($requirement))&&+) {
             return;
         }
     };
 }
-pub(crate) use require;
 
 /// Returns whether a requirement is met, and otherwise calls [`skip`]. A requirement is one of these:
 /// - a program in `PATH`: `dig`
@@ -64,12 +64,13 @@ pub fn skip(why: &str) {
         // The output of `eprintln!` would be shown only if the test failed.
         let _closed = io::stderr().write_all(line.as_bytes());
         let mut list = File::options().create(true).append(true).open(skipped::file()).unwrap();
-        list.write_all(format!("{} {name}\n", env!("CARGO_CRATE_NAME")).as_bytes()).unwrap();
+        let program = env::current_exe().unwrap();
+        list.write_all(format!("{} {name}\n", program.display()).as_bytes()).unwrap();
     }
 }
 
 pub fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
 }
 
 /// Returns the path of a file that `.ci/install` creates in `target`, and calls [`skip`] if it is missing.

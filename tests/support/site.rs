@@ -5,7 +5,7 @@ use std::{fs, net::Ipv4Addr, process::Command};
 use hickory_proto::rr::RecordType;
 use serde_json::Value;
 
-use super::{Finished, Folder, LICTOR, Process, ask_tcp, fresh_address, piped, run, wait_for};
+use super::{Finished, Folder, Process, ask_tcp, fresh_address, lictor_path, piped, run, wait_for};
 
 /// A host with its own loopback address, and one directory for all files of lictor.
 pub struct Site {
@@ -49,7 +49,7 @@ impl Site {
 
     /// Returns a command as root runs it on this host.
     pub fn command(&self, words: &[&str]) -> Command {
-        let mut command = piped(LICTOR);
+        let mut command = piped(lictor_path());
         command.args(words).env("LICTOR_DIR", &self.folder);
         command.env_remove("CONSUL_HTTP_ADDR").env_remove("CONSUL_HTTP_TOKEN");
         command

@@ -9,7 +9,9 @@ use std::{
 
 use serde_json::Value;
 
-use crate::support::{Client, DEADLINE, Folder, LICTOR, Outcome, Process, Served, cpu_micros, piped, poll};
+use crate::support::{
+    Client, DEADLINE, Folder, Outcome, Process, Served, cpu_micros, lictor_path, piped, poll,
+};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 8, 29);
 const SERVICE_PORT: u16 = 7000;
@@ -44,7 +46,7 @@ pub fn run() -> Outcome<()> {
 
 fn start_lictor(agent: &Served) -> Outcome<[Process; 2]> {
     let start = |flags: String| {
-        let mut command = piped(LICTOR);
+        let mut command = piped(lictor_path());
         Process::start(
             command
                 .args(["connect", "proxy"])

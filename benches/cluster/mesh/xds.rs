@@ -17,7 +17,7 @@ use nix::{time::clock_getcpuclockid, unistd::Pid};
 use serde_json::{Value, json};
 
 use crate::support::{
-    Client, DEADLINE, LICTOR, Outcome, Process, Served, poll, raise_open_files_limit, xds::XdsClient,
+    Client, DEADLINE, Outcome, Process, Served, lictor_path, poll, raise_open_files_limit, xds::XdsClient,
 };
 
 /// What all streams have received, and how they answer.
@@ -185,7 +185,7 @@ fn denial_millis(server: &Served, client: &mut Client) -> Outcome<Option<Vec<f64
         let proxy = json!({"DestinationServiceName": name, "LocalServiceAddress": ADDRESS, "LocalServicePort": 8500, "Upstreams": upstreams});
         let service = json!({"Kind": "connect-proxy", "Name": name.to_owned() + "-proxy", "Address": ADDRESS, "Port": 21000 + at, "Proxy": proxy});
         client.put("/v1/agent/service/register", &service)?;
-        let mut command = Command::new(LICTOR);
+        let mut command = Command::new(lictor_path());
         command.args([
             "connect",
             "envoy",

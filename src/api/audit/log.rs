@@ -36,7 +36,6 @@ pub struct Settings {
     /// Rate of the lines for denied requests.
     pub denied_per_sec: u32,
     /// Set only for the default log: the free disk space that it leaves. Its faults are notes, and never prevent a start.
-    #[doc(hidden)]
     pub spared_bytes: Option<u64>,
 }
 

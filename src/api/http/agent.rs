@@ -43,7 +43,6 @@ pub trait Agent: Send + Sync + 'static {
     }
 
     /// Returns the state of the undo file for the write that leads to this index of the catalog.
-    #[doc(hidden)]
     fn undo_state(&self, _index: u64) -> Option<UndoState> {
         None
     }
@@ -87,7 +86,6 @@ pub trait Agent: Send + Sync + 'static {
     }
 
     /// Sends a test message through each status watch that this agent runs. It fails while another test runs.
-    #[doc(hidden)]
     fn test_watches(&self) -> Pending<'_, Result<Vec<WatchTest>, String>> {
         Box::pin(async { Ok(Vec::new()) })
     }
@@ -147,7 +145,6 @@ pub trait Agent: Send + Sync + 'static {
     }
 
     /// Returns the lookups that hosts have reported. Only servers have them.
-    #[doc(hidden)]
     fn names_in_use(&self) -> Option<Arc<dyn super::names::NamesInUse>> {
         None
     }

@@ -17,7 +17,6 @@ pub struct Settings {
     /// Maximum number of open connections per client address.
     pub connections_per_address_max: usize,
     /// Whether loopback addresses are exempt from `connections_per_address_max`, because all local programs share them.
-    #[doc(hidden)]
     pub exempts_loopback: bool,
     /// Whether the JSON of all responses is indented, as with `?pretty`.
     pub pretty: bool,

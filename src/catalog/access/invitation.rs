@@ -66,7 +66,6 @@ pub struct AgentsAuthority {
     #[serde(skip_serializing_if = "SharedSecrets::is_unused")]
     pub shared: SharedSecrets,
     /// `None` until `lictor cert` is first used.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub services: Option<Box<ServicesAuthority>>,
     pub created: u64,
@@ -210,7 +209,6 @@ impl Catalog {
     }
 
     /// Returns whether another datacenter counts the uses of an invitation.
-    #[doc(hidden)]
     pub fn is_counted_elsewhere(&self, invitation: &Invitation) -> bool {
         let name = &invitation.datacenter;
         invitation.is_counted_in(name)
@@ -257,13 +255,11 @@ impl Catalog {
     }
 
     /// Returns the accessor IDs of the tokens of removed servers.
-    #[doc(hidden)]
     pub fn removed_server_tokens(&self) -> &imbl::OrdSet<Uuid> {
         &self.acls.tokens.lookups.of_removed_servers
     }
 
     /// Returns the tokens of the removed hosts with this name.
-    #[doc(hidden)]
     pub fn removed_host_tokens(
         &self,
         datacenter: &str,
@@ -276,7 +272,6 @@ impl Catalog {
 
     /// Returns the datacenter, the node and the accessor ID of each token of a current host. Comparing two versions of this set
     /// costs only their difference.
-    #[doc(hidden)]
     pub fn host_index(&self) -> &imbl::OrdSet<(Text, Text, Uuid)> {
         &self.acls.tokens.lookups.by_host
     }

@@ -35,7 +35,6 @@ pub struct ServicesRoot {
 pub(super) const VERSION: u32 = 10;
 
 impl Catalog {
-    #[doc(hidden)]
     pub fn services_authority(&self) -> Option<&ServicesAuthority> {
         self.agents_authority()?.services.as_deref()
     }

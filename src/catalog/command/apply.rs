@@ -70,7 +70,6 @@ pub enum Command {
     Intention(IntentionWrite),
     Zone(ZoneWrite),
     Host(Box<HostWrite>),
-    #[doc(hidden)]
     Federation(Box<crate::federation::FederationWrite>),
 }
 

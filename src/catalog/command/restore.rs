@@ -68,7 +68,6 @@ impl Catalog {
     }
 
     /// Returns the catalog that a restore would produce. Without a rule, it ends with [`Restore::End`].
-    #[doc(hidden)]
     pub fn after_restore(&self, snapshot: Catalog, rule: Option<RestoreRule>) -> Result<Catalog, Refusal> {
         let mut after = self.without_restore();
         after.apply_snapshot(snapshot, rule)?;

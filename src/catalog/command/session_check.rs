@@ -8,7 +8,6 @@ const KIND: &str = "session";
 
 impl Check {
     /// Returns the name of the session that this check follows. `None` for other types of checks, and without a name.
-    #[doc(hidden)]
     pub fn session_name(&self) -> Option<Text> {
         let definition = self.definition.as_ref().filter(|_| self.kind.eq_ignore_ascii_case(KIND))?;
         let definition: serde_json::Value = serde_json::from_str(definition).ok()?;
@@ -19,7 +18,6 @@ impl Check {
 impl Session {
     /// Removes the checks that follow this session from those on which it depends. Such a check is critical until the
     /// session exists, so it would prevent its creation.
-    #[doc(hidden)]
     pub fn remove_following_checks(&mut self, catalog: &Catalog) {
         let Some(node) = catalog.node(&fold(&self.node)) else { return };
         let given = self.clone();

@@ -7,7 +7,6 @@ pub(super) const EMPTY_KEY: &str = "lictor-may-be-empty";
 
 impl Catalog {
     /// Returns whether an operator has declared that this name may have no answer.
-    #[doc(hidden)]
     pub fn may_be_empty(&self, name: &ServiceName) -> bool {
         let entry = self.config_entry(EntryKind::ServiceDefaults, &name.service);
         let Some(value) = entry.and_then(|entry| entry.meta.get(EMPTY_KEY)) else { return false };

@@ -101,7 +101,6 @@ impl ConfigEntry {
 }
 
 impl AnyRecord {
-    #[doc(hidden)]
     pub fn config_entry(&self) -> Option<&ConfigEntry> {
         match self {
             AnyRecord::ConfigEntries(entry) => Some(entry),

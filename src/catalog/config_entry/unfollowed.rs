@@ -10,7 +10,6 @@ const REFERRERS_MAX: usize = 64;
 
 impl Catalog {
     /// Returns a note for each of these services, named in lower case, with rules that nothing in this datacenter follows.
-    #[doc(hidden)]
     pub fn unfollowed_rules(&self, services: BTreeSet<Key>) -> impl Iterator<Item = String> {
         let upstreams = LazyCell::new(|| self.upstream_names());
         services.into_iter().filter_map(move |service| {

@@ -63,7 +63,6 @@ pub struct CopyEnd {
 
 impl Catalog {
     /// Returns the version of the global data that this datacenter has written.
-    #[doc(hidden)]
     pub fn data_version(&self) -> DataVersion {
         let period = self.federation().and_then(|federation| federation.periods.first());
         let index = global_tables().map(|table| self.table_index(table)).fold(self.restore_index, u64::max);
@@ -71,14 +70,12 @@ impl Catalog {
     }
 
     /// Returns whether this datacenter has written a version, and has not lost it with its servers or disks.
-    #[doc(hidden)]
     pub fn includes(&self, version: DataVersion) -> bool {
         let mut periods = self.federation().into_iter().flat_map(|federation| &federation.periods);
         periods.any(|period| period.id == version.period && version.index <= period.end.unwrap_or(self.index))
     }
 
     /// Returns the global data for the datacenter `reader`, which has it up to the index `since`. `now` is in nanoseconds since 1970.
-    #[doc(hidden)]
     pub fn global_data(&self, reader: &Text, since: u64, now: u64) -> Option<GlobalData> {
         let federation = self.federation()?;
         let version = self.data_version();

@@ -99,14 +99,12 @@ impl From<FederationWrite> for Command {
 
 impl Catalog {
     /// Returns whether this is a secondary datacenter that has the authority of the agents.
-    #[doc(hidden)]
     pub fn manages_own_hosts(&self) -> bool {
         self.federation().is_some_and(|federation| !federation.is_primary() && federation.copied.is_some())
             && self.agents_authority().is_some_and(|authority| !authority.key.0.is_empty())
     }
 
     /// Returns whether a datacenter manages its own hosts, and was not removed.
-    #[doc(hidden)]
     pub fn is_linked(&self, datacenter: &str) -> bool {
         self.federation().is_some_and(|federation| federation.datacenters.contains_key(datacenter))
             && self.invited_servers().any(|server| *server.datacenter == *datacenter)
@@ -114,7 +112,6 @@ impl Catalog {
 
     /// Returns the token of an older server that may read the same in the datacenter `target` as the token of a host here.
     /// Without the primary datacenter, `target` does not learn of new hosts, but DNS must work for them.
-    #[doc(hidden)]
     pub fn substitute_for_dns(&self, secret: &Secret, target: &str) -> Option<Secret> {
         let own = &self.federation()?.own;
         let is_of_agent =
@@ -137,7 +134,6 @@ impl Catalog {
     }
 
     /// Returns the datacenters that do not follow the older data of the primary one.
-    #[doc(hidden)]
     pub fn waiting_datacenters(&self) -> Vec<Text> {
         let all = self.federation().into_iter().flat_map(|federation| &federation.datacenters);
         let waiting = all.filter(|(name, datacenter)| datacenter.is_waiting && self.is_linked(name));
@@ -145,7 +141,6 @@ impl Catalog {
     }
 
     /// Returns the ID of the primary datacenter from which the secrets in this catalog come.
-    #[doc(hidden)]
     pub fn primary_id(&self) -> Option<Uuid> {
         match self.federation().filter(|federation| !federation.is_primary()) {
             Some(federation) => Some(federation.datacenters.get(&federation.role.name)?.id),

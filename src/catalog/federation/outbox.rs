@@ -30,19 +30,16 @@ const ROWS_MAX: usize = 256;
 
 impl Catalog {
     /// Returns the changes that the primary datacenter has not merged yet.
-    #[doc(hidden)]
     pub fn outbox(&self) -> &imbl::OrdMap<Uuid, Arc<OutboxRow>> {
         &self.federation.outbox
     }
 
     /// Returns the next part of the outbox.
-    #[doc(hidden)]
     pub fn unsent_changes(&self) -> HostChanges {
         self.changes_of(self.outbox().values().cloned().collect())
     }
 
     /// Returns the part of the outbox that has new servers.
-    #[doc(hidden)]
     pub fn unsent_servers(&self) -> HostChanges {
         let rows = self
             .outbox()

@@ -154,12 +154,10 @@ const COPIED_PERIODS_MAX: usize = 64;
 
 impl Catalog {
     /// Returns `None` until this datacenter has been linked with another one.
-    #[doc(hidden)]
     pub fn federation(&self) -> Option<&Arc<Federation>> {
         self.federation.state.get(&())
     }
 
-    #[doc(hidden)]
     pub fn inheritance(&self) -> Option<&Arc<Inheritance>> {
         self.federation.inheritance.get(&())
     }

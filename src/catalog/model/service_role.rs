@@ -31,7 +31,6 @@ const HOLDERS_KEY: &str = "lictor-role-holders";
 const SIDECAR_ALIAS: &str = "Connect Sidecar Aliasing ";
 
 impl Service {
-    #[doc(hidden)]
     pub fn role(&self) -> Option<ServiceRole<'_>> {
         let name = self.meta_value(ROLE_KEY)?;
         let holders = self.meta_value(HOLDERS_KEY).and_then(Holders::parse).unwrap_or(Holders::One);
@@ -41,7 +40,6 @@ impl Service {
     }
 
     /// Returns whether a check of this instance only says that the instance is on standby.
-    #[doc(hidden)]
     pub fn excuses(&self, check: &Check) -> bool {
         check.status.health() == Health::Critical
             && self.role().is_some_and(|role| role.is_selected_by(&check.id, &check.name))
@@ -62,7 +60,6 @@ impl Service {
     }
 
     /// Returns a warning if none of the checks of a registration selects its role. `checks` has their IDs and names.
-    #[doc(hidden)]
     pub fn role_check_warning(&self, checks: &[(&str, &str)]) -> Option<String> {
         let role = self.role().filter(|_| self.proxy.is_none())?;
         // A registration without checks may get them later.

@@ -39,14 +39,12 @@ impl FailedHosts {
     }
 
     /// Sets whether this agent sees more than half of the members as alive.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_majority(self, sees_majority: bool) -> FailedHosts {
         FailedHosts(Arc::new(Members { sees_majority, ..Arc::unwrap_or_clone(self.0) }))
     }
 
     /// Returns whether this agent sees more than half of the members, so that it is not the one that is cut off.
-    #[doc(hidden)]
     #[inline]
     pub fn sees_majority(&self) -> bool {
         self.0.sees_majority

@@ -123,7 +123,6 @@ impl<'a> Overview<'a> {
     }
 
     /// Counts the instances of a service on nodes that the caller may read.
-    #[doc(hidden)]
     pub fn health_counts(&self, service: &ServiceEntry) -> HealthCounts {
         if self.reads_all_nodes {
             return self.view.unfiltered().counts_without_roles(service);

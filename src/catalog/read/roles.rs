@@ -16,7 +16,6 @@ pub struct RoleFault {
 
 impl Instance {
     /// Returns the health that operators see. It ignores a check that only says that the instance is on standby.
-    #[doc(hidden)]
     pub fn health_without_role(&self) -> Health {
         if self.health != Health::Critical || self.service.role().is_none() {
             return self.health;
@@ -29,7 +28,6 @@ impl Instance {
 
 impl Catalog {
     /// Counts the instances of a service by [`Instance::health_without_role`].
-    #[doc(hidden)]
     pub fn counts_without_roles(&self, service: &ServiceEntry) -> HealthCounts {
         if self.failing.candidates.contains_key(service.key()) {
             service.instances().map(|instance| instance.health_without_role()).collect()
@@ -39,14 +37,12 @@ impl Catalog {
     }
 
     /// Returns the roles of all services that have a wrong number of holders.
-    #[doc(hidden)]
     pub fn role_faults(&self) -> impl Iterator<Item = RoleFault> {
         self.failing.candidates.keys().flat_map(|service| self.role_faults_of(service))
     }
 
     /// Returns the roles of one service, named in lower case, that have a wrong number of holders. Candidates in
     /// maintenance do not count. If the others disagree about the number, the strictest one decides.
-    #[doc(hidden)]
     pub fn role_faults_of(&self, key: &str) -> Vec<RoleFault> {
         let Some(service) = self.service(key).filter(|_| self.failing.candidates.contains_key(key)) else {
             return Vec::new();

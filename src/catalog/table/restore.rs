@@ -18,7 +18,6 @@ pub enum OnRestore<R> {
 
 impl AnyRecord {
     /// Returns whether two records are equal apart from their indexes.
-    #[doc(hidden)]
     pub fn has_content_of(&self, other: &AnyRecord) -> bool {
         self.with_indexes(other.indexes()) == *other
     }

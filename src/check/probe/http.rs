@@ -105,7 +105,6 @@ impl HttpProbe<'_> {
 
     /// Reduces the output of [`HttpProbe::run`] to the status code or the error, for a URL that is a secret. The body of a
     /// response is left out, because it may repeat the URL.
-    #[doc(hidden)]
     pub fn summary_without_url(&self, output: &str) -> String {
         let response_start = format!("HTTP {} {}: ", self.method, without_userinfo(self.url));
         if let Some(response) = output.strip_prefix(&response_start) {

@@ -67,7 +67,6 @@ pub enum DatacenterError {
 
 impl DatacenterError {
     /// Returns Consul's text, followed by the name of the datacenter.
-    #[doc(hidden)]
     pub fn naming(self, datacenter: &str) -> String {
         format!("{self} (datacenter {datacenter})")
     }
@@ -122,13 +121,11 @@ impl Datacenters {
     }
 
     /// Returns whether each datacenter with a stored replica has it again.
-    #[doc(hidden)]
     pub fn is_loaded(&self) -> bool {
         self.loaded_at.get().is_some()
     }
 
     /// Waits while a datacenter has no servers only because this server has just started.
-    #[doc(hidden)]
     pub async fn wait_for_rejoin(&self, name: &str) {
         let Ok(datacenter) = self.find(name) else { return };
         let deadline = self.loaded_at.get().copied().unwrap_or_else(Instant::now) + REJOIN_WAIT;
@@ -165,7 +162,6 @@ impl Datacenters {
     }
 
     /// Sets the other datacenters that have invited servers. They stay known even if gossip forgets them.
-    #[doc(hidden)]
     pub fn set_invited(&self, names: BTreeSet<Text>) {
         let mut invited = lock(&self.invited);
         if *invited == names {

@@ -62,7 +62,6 @@ pub async fn probe_datacenters(cluster: Arc<Cluster>) {
 
 impl Datacenter {
     /// Returns whether one of its servers responds and knows a leader.
-    #[doc(hidden)]
     pub async fn has_leader(&self) -> bool {
         probe(self).await.is_ok()
     }

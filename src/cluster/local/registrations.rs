@@ -134,7 +134,6 @@ impl Registrations {
     }
 
     /// Returns whether this is the first agent since the boot of a permanent host.
-    #[doc(hidden)]
     pub fn has_booted(&self) -> bool {
         self.state.lock().local.has_booted()
     }

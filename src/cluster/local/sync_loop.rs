@@ -78,7 +78,6 @@ impl SyncState {
 
 impl Registrations {
     /// Returns the instances that `deregister_critical_service_after` has removed or is about to, while they are missed.
-    #[doc(hidden)]
     pub fn expired(&self) -> Vec<super::registry::expired::Expired> {
         let catalog = self.cluster.published().load_full();
         self.state.lock().local.expired(catalog.as_deref(), now())

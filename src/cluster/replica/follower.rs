@@ -136,7 +136,6 @@ pub struct ReplicaState {
     /// Interval at which the replica is confirmed. `None` if the server has an older version, which does not say it.
     pub report_interval: Option<Duration>,
     /// Set in the replica of another datacenter while its new leader has yet to write that hosts have failed.
-    #[doc(hidden)]
     pub lacks_failures_since: Option<Instant>,
 }
 
@@ -235,12 +234,10 @@ impl Replica {
     }
 
     /// Makes the replica of a light host of `benches/fleet` keep only its position in the stream.
-    #[doc(hidden)]
     pub fn discard_rows(&self) {
         self.data().discards_rows = true;
     }
 
-    #[doc(hidden)]
     pub fn is_of_light_host(&self) -> bool {
         self.data().discards_rows
     }

@@ -39,7 +39,6 @@ impl GossipSilence {
 
 impl Server {
     /// Returns whether the catalog may lack failures of hosts, because the leader has no gossip.
-    #[doc(hidden)]
     pub fn has_leader_without_gossip(&self) -> bool {
         *lock(&self.gossip_silence.of_leader) >= GOSSIP_SILENCE_MAX
     }

@@ -152,7 +152,6 @@ pub struct ServerSettings {
 
 impl Server {
     /// Returns the permits to enter maintenance mode that this server has given as the leader.
-    #[doc(hidden)]
     pub fn drains(&self) -> &Mutex<Drains> {
         &self.drains
     }
@@ -295,7 +294,6 @@ impl Server {
         &self.external_checks
     }
 
-    #[doc(hidden)]
     pub fn link(&self) -> &Link {
         &self.link
     }

@@ -268,7 +268,6 @@ impl Server {
     }
 
     /// Lets other datacenters know whether the leader has yet to write failures from before its election.
-    #[doc(hidden)]
     pub fn set_lacks_failures(&self, lacks_failures: bool) {
         self.feed.set_lacks_failures(lacks_failures);
     }

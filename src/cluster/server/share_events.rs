@@ -14,7 +14,6 @@ use lictor_io::{
 use lictor_rpc::SharedEvents;
 
 impl Server {
-    #[doc(hidden)]
     pub fn write_events(&self) -> &WriteEvents {
         &self.duties.write_events
     }

@@ -144,7 +144,6 @@ impl Server {
     }
 
     /// Returns the Raft configuration, with the addresses that gossip knows.
-    #[doc(hidden)]
     pub fn current_peers(&self) -> Vec<lictor_raft::Server> {
         let members = server_members(&self.server_view.get(), &self.identity.datacenter);
         let mut servers = self.raft.servers();

@@ -112,7 +112,6 @@ impl Server {
 
     /// Works like [`Server::propose_permitted`], and names the client in the events of the command. `authorization` is `None`
     /// without access control.
-    #[doc(hidden)]
     pub fn propose_for_client<'a>(
         &'a self,
         command: Command,

@@ -137,7 +137,6 @@ impl HttpsQueries {
     }
 
     /// Explains the response to an SRV query of this agent itself. Returns `None` if the name is too long.
-    #[doc(hidden)]
     pub fn examine(&self, name: &ServiceName, reader: catalog::View) -> BoxFuture<'_, Option<Explanation>> {
         let name = name.in_domain(&self.published.settings.load().domain);
         Box::pin(async move {

@@ -404,7 +404,6 @@ impl Counters {
         stats
     }
 
-    #[doc(hidden)]
     pub fn lookups(&self) -> &Lookups {
         &self.lookups
     }

@@ -66,7 +66,6 @@ impl Stream {
     }
 
     /// Returns whether the other end is known to send nothing more. What it has sent may still be unread.
-    #[doc(hidden)]
     pub fn has_peer_closed(&self) -> bool {
         match &self.0 {
             Kind::System(stream) => {
@@ -124,7 +123,6 @@ impl Stream {
 
     /// Probes a silent peer after a second, until [`Stream::close_if_peer_dies`] is called again. A caller that waits for a slow
     /// program then notices quickly if its host is gone.
-    #[doc(hidden)]
     pub fn probe_soon(&self) -> io::Result<()> {
         let time = Duration::from_secs(1);
         match &self.0 {

@@ -97,7 +97,6 @@ impl LogFile {
     }
 
     /// Works like [`LogFile::new`], for lines of JSON that only the owner may read.
-    #[doc(hidden)]
     pub fn new_private(settings: LogFileSettings) -> LogFile {
         LogFile { is_private: true, ..LogFile::new(settings, true) }
     }

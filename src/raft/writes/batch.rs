@@ -43,13 +43,11 @@ impl Raft {
     }
 
     /// Works like [`Raft::propose`]. The command of a client counts towards the limits of its host.
-    #[doc(hidden)]
     pub async fn propose_by(&self, actor: Option<&Actor>, command: Command) -> Result<Reply, ProposeError> {
         self.enqueue(command, None, actor).await
     }
 
     /// Returns when this server has last had more writes than it could commit.
-    #[doc(hidden)]
     pub fn last_backlog(&self) -> Option<Backlog> {
         lock(&self.proposals.queue).last_backlog()
     }

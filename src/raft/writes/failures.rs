@@ -66,7 +66,6 @@ impl Raft {
 
 impl Stall {
     /// Returns whether this says only that servers are slow, which an overload also explains.
-    #[doc(hidden)]
     pub fn is_slowness(self) -> bool {
         matches!(self.0, Cause::Leader(Obstacle::Disk | Obstacle::Majority | Obstacle::Stalled))
     }

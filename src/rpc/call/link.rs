@@ -19,7 +19,6 @@ use crate::{
 
 impl Client {
     /// Returns the body of the response. The call may be sent to several servers.
-    #[doc(hidden)]
     pub fn link(
         &self,
         body: Bytes,

@@ -14,7 +14,6 @@ use crate::{
 
 impl Client {
     /// Sends the report of this client agent to a server.
-    #[doc(hidden)]
     pub fn report_names(&self, names: HostNames) -> BoxFuture<'_, Result<(), CallError>> {
         Box::pin(async move {
             let Empty {} = self.unary(dispatch::NAMES, Kind::Read, self.time_limit(), &names).await?;
@@ -23,7 +22,6 @@ impl Client {
     }
 
     /// Passes reports on to the server at this address, or asks for those that it has.
-    #[doc(hidden)]
     pub fn share_names<'a>(
         &'a self,
         address: SocketAddr,

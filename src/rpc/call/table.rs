@@ -23,7 +23,6 @@ impl Client {
     }
 
     /// Returns all servers, with the best one first.
-    #[doc(hidden)]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let mut all = Vec::new();
         while let Some(server) = self.server_except(&all) {
@@ -38,30 +37,25 @@ impl Client {
     }
 
     /// Sets the servers that announce by gossip that they have no leader.
-    #[doc(hidden)]
     pub fn set_leaderless(&self, servers: Vec<SocketAddr>) {
         self.shared.servers().leaderless = servers;
     }
 
-    #[doc(hidden)]
     pub fn leaderless(&self) -> Vec<SocketAddr> {
         self.shared.servers().leaderless.clone()
     }
 
     /// Records that a server has postponed the handshake of a request with a connection of its own.
-    #[doc(hidden)]
     pub fn server_postponed(&self, address: SocketAddr) {
         self.shared.dialer.redial().postpone(address, Instant::now(), fastrand::f64());
     }
 
     /// Returns the random pause after a round of handshakes without success. It grows with the datacenter and with `retries`.
-    #[doc(hidden)]
     pub fn retry_pause(&self, retries: u32) -> Duration {
         self.shared.dialer.redial().pause(retries, Instant::now(), fastrand::f64())
     }
 
     /// Returns the random delay of a handshake after an event that many agents notice together. It is zero in a small datacenter.
-    #[doc(hidden)]
     pub fn spread(&self) -> Duration {
         self.shared.dialer.redial().spread(fastrand::f64())
     }

@@ -6,12 +6,10 @@ use hickory_proto::{
     op::Message,
     rr::{RData, RecordType},
 };
-use lictor::{
-    catalog,
-    dns::{
-        CatalogState, ExplainedInstance, ExplainedQuery, Explanation, Forwarding, ResponseRecord,
-        StaticZones, View, explain,
-    },
+use lictor_catalog as catalog;
+use lictor_dns::{
+    CatalogState, ExplainedInstance, ExplainedQuery, Explanation, Forwarding, ResponseRecord, StaticZones,
+    View, explain,
 };
 
 use super::{Case, Question, question, shown};
@@ -133,7 +131,7 @@ fn text(record: &ResponseRecord) -> String {
 fn explained(case: &Case, catalog: &catalog::Catalog, line: &str) -> Explanation {
     let (question, zones, mut reply) = (question(line), StaticZones::default(), Vec::new());
     let view = View::new(Some(catalog), &case.settings, &zones, CatalogState::Current);
-    lictor::dns::Responder::new(1).respond(&view, &question.client, &question.packet, &mut reply);
+    lictor_dns::Responder::new(1).respond(&view, &question.client, &question.packet, &mut reply);
     explain_case(case, catalog, &question, &reply)
 }
 

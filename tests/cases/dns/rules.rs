@@ -3,12 +3,10 @@
 use std::{collections::BTreeMap, fs, sync::Arc};
 
 use hickory_proto::{op::Message, rr::RData};
-use lictor::{
-    catalog::Catalog,
-    dns::{
-        CatalogState, Datacenter, Datacenters, ForwardError, ForwardHandler, ForwardedQuery,
-        ForwardedResponse, Forwarder, Published, Responder, Settings, UnknownDatacenters, View,
-    },
+use lictor_catalog::Catalog;
+use lictor_dns::{
+    CatalogState, Datacenter, Datacenters, ForwardError, ForwardHandler, ForwardedQuery, ForwardedResponse,
+    Forwarder, Published, Responder, Settings, UnknownDatacenters, View,
 };
 
 use super::{Case, ForwardResult, given, question};

@@ -13,13 +13,13 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use lictor::{
+use lictor_api::http::Settings;
+use lictor_catalog::{
+    AclWrite, Bootstrap, COMMAND_VERSION, Catalog, Command, Link, Policy, Secret, TokenWrite,
     acl::DefaultPolicy,
-    catalog::{AclWrite, Bootstrap, COMMAND_VERSION, Catalog, Command, Link, Policy, Secret, TokenWrite},
-    cluster::{AclSettings, RemoteServer, TokenPurpose},
-    http::Settings,
-    rpc::{Address, ReplicaRequest},
 };
+use lictor_cluster::{AclSettings, RemoteServer, TokenPurpose};
+use lictor_rpc::{Address, ReplicaRequest};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;

@@ -12,23 +12,21 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use lictor::{
-    acl::DefaultPolicy,
-    catalog::{Coordinate, Secret, Subscribe, Text, View},
-    check::{self, Runner},
-    cluster::{
-        AclSettings, Cluster, ClusterTasks, Identity, MassFailure, ReplicaLimits, ServerSettings, Suspicion,
-        TokenPurpose,
-    },
-    dns,
-    gossip::{self, Members},
-    http::{
-        About, Agent, AgentEvent, Api, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member,
-        MemberStatus, Pending, Settings,
-    },
-    local::{self, Local, Registrations},
-    raft, rpc,
+use lictor_api::http::{
+    About, Agent, AgentEvent, Api, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member,
+    MemberStatus, Pending, Settings,
 };
+use lictor_catalog::{Coordinate, Secret, Subscribe, Text, View, acl::DefaultPolicy};
+use lictor_check::{self as check, Runner};
+use lictor_cluster::{
+    AclSettings, Cluster, ClusterTasks, Identity, MassFailure, ReplicaLimits, ServerSettings, Suspicion,
+    TokenPurpose,
+    local::{self, Local, Registrations},
+};
+use lictor_dns as dns;
+use lictor_gossip::{self as gossip, Members};
+use lictor_raft as raft;
+use lictor_rpc as rpc;
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,

@@ -1,10 +1,8 @@
 //! Tests of blocking queries and streams: which changes wake them, and how they end.
 
-use lictor::{
-    catalog::Catalog,
-    http::AgentEvent,
-    raft::{ArchiveHead, write_archive},
-};
+use lictor_api::http::AgentEvent;
+use lictor_catalog::Catalog;
+use lictor_raft::{ArchiveHead, write_archive};
 
 use super::*;
 

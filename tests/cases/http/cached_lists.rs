@@ -2,10 +2,7 @@
 
 use std::io::Read;
 
-use lictor::{
-    acl::DefaultPolicy,
-    catalog::{AclWrite, Policy},
-};
+use lictor_catalog::{AclWrite, Policy, acl::DefaultPolicy};
 use tokio::time::timeout;
 
 use super::{

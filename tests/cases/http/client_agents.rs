@@ -3,13 +3,10 @@
 
 use std::{net::SocketAddr, sync::atomic::Ordering, time::Duration};
 
-use lictor::{
-    acl::DefaultPolicy,
-    catalog::{AclWrite, Policy, Secret, Subscribe},
-    cluster::{AclSettings, DownPolicy, RemoteServer, TokenPurpose},
-    http::Settings,
-    rpc::{Address, Failure, TokenRequest},
-};
+use lictor_api::http::Settings;
+use lictor_catalog::{AclWrite, Policy, Secret, Subscribe, acl::DefaultPolicy};
+use lictor_cluster::{AclSettings, DownPolicy, RemoteServer, TokenPurpose};
+use lictor_rpc::{Address, Failure, TokenRequest};
 use tokio::{task::JoinHandle, time::timeout};
 
 use super::client::{Answer, DEADLINE, ask};

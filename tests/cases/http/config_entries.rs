@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use lictor::{acl::DefaultPolicy, cluster::MeshSettings};
+use lictor_catalog::acl::DefaultPolicy;
+use lictor_cluster::MeshSettings;
 
 use super::{
     access_control::Secured,

@@ -1,13 +1,11 @@
 //! Tests of requests for other datacenters. Each datacenter has one server in this process. `north` also has a client
 //! agent.
 
-use lictor::{
-    catalog::{
-        ANONYMOUS, AclWrite, Bootstrap, COMMAND_VERSION, Command, Link, Policy, Secret, Subscribe, TokenWrite,
-    },
-    cluster::{AclSettings, RemoteServer},
-    rpc::{Address, Handler, HttpRequest},
+use lictor_catalog::{
+    ANONYMOUS, AclWrite, Bootstrap, COMMAND_VERSION, Command, Link, Policy, Secret, Subscribe, TokenWrite,
 };
+use lictor_cluster::{AclSettings, RemoteServer};
+use lictor_rpc::{Address, Handler, HttpRequest};
 use serde_json::{Value, json};
 use uuid::Uuid;
 

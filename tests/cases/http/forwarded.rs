@@ -1,9 +1,7 @@
 //! Tests of requests that client agents forward to servers.
 
-use lictor::{
-    http::{Mode, Rates},
-    rpc::{Handler, HttpRequest},
-};
+use lictor_api::http::{Mode, Rates};
+use lictor_rpc::{Handler, HttpRequest};
 use tokio_stream::StreamExt;
 
 use super::{servers::RpcServer, *};

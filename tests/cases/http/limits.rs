@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 
-use lictor::http::{Mode, Rates, Refused, UnixSocket};
+use lictor_api::http::{Mode, Rates, Refused, UnixSocket};
 
 use super::*;
 use crate::support::Folder;

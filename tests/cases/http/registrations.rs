@@ -1,12 +1,12 @@
 //! Tests of how an agent writes its registrations to the catalog while access control is enabled.
 
-use lictor::{
-    catalog::{AclWrite, Command, Node, Policy, Register, Secret, Subscribe},
-    check::{ServiceDefinition, ServiceSpec},
-    cluster::{Cluster, TokenPurpose},
+use lictor_catalog::{AclWrite, Command, Node, Policy, Register, Secret, Subscribe};
+use lictor_check::{ServiceDefinition, ServiceSpec};
+use lictor_cluster::{
+    Cluster, TokenPurpose,
     local::{self, Registrations},
-    telemetry::Value,
 };
+use lictor_io::telemetry::Value;
 
 use super::{access_control::Secured, backend::strict_acls, servers::RpcServer, *};
 

@@ -1,11 +1,9 @@
 //! Tests of datacenters that copy their ACLs from a primary one. `north` is the primary datacenter of `south`. Each has
 //! one server in this process.
 
-use lictor::{
-    catalog::{Catalog, Secret, Subscribe},
-    cluster::{AclSettings, RemoteServer, TokenPurpose},
-    rpc::Address,
-};
+use lictor_catalog::{Catalog, Secret, Subscribe};
+use lictor_cluster::{AclSettings, RemoteServer, TokenPurpose};
+use lictor_rpc::Address;
 use serde_json::{Value, json};
 
 use super::{

@@ -3,9 +3,9 @@
 
 use std::sync::atomic::Ordering;
 
-use lictor::{
+use lictor_catalog::{
+    Command, NodeCoordinate, Query, QueryWrite, ServiceQuery, Session, SessionWrite, Subscribe,
     acl::DefaultPolicy,
-    catalog::{Command, NodeCoordinate, Query, QueryWrite, ServiceQuery, Session, SessionWrite, Subscribe},
 };
 
 use super::client::{Answer, ask};

@@ -3,20 +3,18 @@
 
 use std::{net::IpAddr, sync::atomic::AtomicBool};
 
-use lictor::{
-    catalog::{
-        AclWrite, Bootstrap, COMMAND_VERSION, Command, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe,
-        Text, fold,
-    },
-    cluster::{Cluster, Sender},
-    http::ForwardHandler,
-    net::tls::{self, AuthorityFiles, ConnectionSettings, IdentityFiles, Loaded},
-    raft::{Leadership, Peer},
-    rpc::{
-        self, AgentTls, Description, DnsRequest, DnsResponse, Failure, FollowRequest, FollowResponse,
-        Handler, HttpRequest, HttpResponse, Pieces, ProposeRequest, RaftConnection, ReplicaParts,
-        ReplicaRequest, ServerIdentity, TokenRequest, TokenResponse,
-    },
+use lictor_api::http::ForwardHandler;
+use lictor_catalog::{
+    AclWrite, Bootstrap, COMMAND_VERSION, Command, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Text,
+    fold,
+};
+use lictor_cluster::{Cluster, Sender};
+use lictor_io::net::tls::{self, AuthorityFiles, ConnectionSettings, IdentityFiles, Loaded};
+use lictor_raft::{Leadership, Peer};
+use lictor_rpc::{
+    self as rpc, AgentTls, Description, DnsRequest, DnsResponse, Failure, FollowRequest, FollowResponse,
+    Handler, HttpRequest, HttpResponse, Pieces, ProposeRequest, RaftConnection, ReplicaParts, ReplicaRequest,
+    ServerIdentity, TokenRequest, TokenResponse,
 };
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -217,7 +215,7 @@ fn server_tls() -> AgentTls {
 }
 
 impl TestServer {
-    fn raft(&self) -> &lictor::raft::Raft {
+    fn raft(&self) -> &lictor_raft::Raft {
         self.http.backend.cluster.raft().unwrap()
     }
 

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::page::{self, table};
-use crate::support::LICTOR;
+use crate::support::lictor_path;
 
 /// Heading of the flags that most commands have. The page lists them once.
 const CONNECTION: &str = "Connection to the agent";
@@ -56,7 +56,7 @@ fn collect(name: &str, commands: &mut Vec<Help>) {
 }
 
 fn read_help(name: &str) -> Help {
-    let output = Command::new(LICTOR).args(name.split(' ').skip(1)).arg("-help").output().unwrap();
+    let output = Command::new(lictor_path()).args(name.split(' ').skip(1)).arg("-help").output().unwrap();
     assert!(output.status.success(), "{name} has no help");
     let mut help = Help { name: name.into(), ..Help::default() };
     for line in String::from_utf8(output.stdout).unwrap().lines().filter(|line| !line.trim().is_empty()) {

@@ -7,7 +7,7 @@ use std::{
     thread,
 };
 
-use lictor::net::tls::{TrustedServers, client_config, provider};
+use lictor_io::net::tls::{TrustedServers, client_config, provider};
 use rustls::{
     ClientConnection, DEFAULT_VERSIONS, RootCertStore, ServerConnection, StreamOwned,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},

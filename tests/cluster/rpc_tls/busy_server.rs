@@ -6,12 +6,10 @@ use std::{
     sync::{Arc, Mutex, mpsc},
 };
 
-use lictor::{
-    agent::{Agent, DataDir, Resources},
-    cluster::Identity,
-    config::{load, parse_flags},
-    net::tls::{Loaded, Tls},
-};
+use lictor_agent::{Agent, Resources};
+use lictor_cluster::{Identity, data_dir::DataDir};
+use lictor_config::{load, parse_flags};
+use lictor_io::net::tls::{Loaded, Tls};
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command, sync::Once};
 
 use crate::support::{
-    ARCHITECTURE, Folder, LICTOR, first_released_program, release_file, release_name, released_program,
+    ARCHITECTURE, Folder, first_released_program, lictor_path, release_file, release_name, released_program,
     repository, run, second_released_program,
 };
 
@@ -22,7 +22,7 @@ pub fn folder() -> &'static Path {
             run(Command::new("install").arg(program).arg(folder.join("lictor"))).success();
             fs::copy(package, folder.join("lictor.deb")).unwrap();
         } else {
-            build(repository(), Path::new(LICTOR), "lictor");
+            build(repository(), Path::new(lictor_path()), "lictor");
         }
         let name = release_name(ARCHITECTURE, ".deb");
         run(Command::new("ln").args(["-f", "lictor.deb", &name]).current_dir(folder)).success();

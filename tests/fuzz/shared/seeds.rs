@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf};
 
-use lictor::syntax::hcl;
+use lictor_catalog::syntax::hcl;
 use lictor_raft as raft;
 use serde_json::{Value, json};
 

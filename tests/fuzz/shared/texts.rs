@@ -2,13 +2,13 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use lictor::{
+use lictor_catalog::{
+    Catalog, Command, Network, Query, QueryWrite,
     acl::{Authorizer, DefaultPolicy, Level, Match, NamedRules, Operation, Right, Rules},
-    agent::JoinAddress,
-    catalog::{Catalog, Command, Network, Query, QueryWrite},
-    check::{format_duration, parse_duration},
-    gossip::Key,
+    syntax::{format_duration, parse_duration},
 };
+use lictor_cluster::join::JoinAddress;
+use lictor_gossip::Key;
 
 /// Rules must be rejected with a reason, or keep their meaning when they are printed. A rule that denies must decide.
 pub fn acl_rules(input: &[u8]) -> bool {

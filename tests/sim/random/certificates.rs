@@ -78,7 +78,7 @@ impl Renewals {
 }
 
 fn command(world: &World, at: usize, words: &[&str]) -> Command {
-    let mut command = world.network.command(at, crate::support::LICTOR.as_ref());
+    let mut command = world.network.command(at, crate::support::lictor_path().as_ref());
     command.arg("cert").args(words).env("LICTOR_DIR", &world.hosts[at].folder);
     command
 }

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::{
     api::Api,
-    support::{DEADLINE, LICTOR, exchange_udp, piped, query_with_edns, run},
+    support::{DEADLINE, exchange_udp, lictor_path, piped, query_with_edns, run},
     world::{Host, PRIMARY, World},
 };
 
@@ -17,7 +17,7 @@ pub fn can_sign(host: &Host) -> bool {
 /// Creates a key for a host, and returns the configuration with which its agent signs.
 pub fn configure(host: &Host) -> String {
     let path = host.folder.join("zone.pem");
-    run(piped(LICTOR).args(["dns", "key", "create"]).arg(&path)).success();
+    run(piped(lictor_path()).args(["dns", "key", "create"]).arg(&path)).success();
     format!("lictor {{ dns {{ dnssec {{ key_file = {path:?} }} }} }}")
 }
 

@@ -6,7 +6,7 @@ use super::facts::Facts;
 use crate::{
     api::Api,
     site::sleep,
-    support::{LICTOR, piped, run, security::ROOT, system::say},
+    support::{lictor_path, piped, run, security::ROOT, system::say},
     world::{PRIMARY, World},
 };
 
@@ -96,7 +96,7 @@ fn wait_for_successor(world: &mut World) {
 
 /// Runs a subcommand of `lictor operator primary` against an agent.
 fn operate(agent: Api, subcommand: &str, arguments: &[&str]) -> Result<(), String> {
-    let mut command = piped(LICTOR);
+    let mut command = piped(lictor_path());
     command.args(["operator", "primary", subcommand, "-yes", "-token", ROOT]);
     let finished = run(command.args(["-http-addr", &agent.http().to_string()]).args(arguments));
     say(&format!("{subcommand} {arguments:?} at {agent:?}: {}", finished.text()));

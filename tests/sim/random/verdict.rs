@@ -12,7 +12,7 @@ use super::facts::{Facts, Place, Reach};
 use crate::{
     exceptions::Exception,
     support::{
-        Finished, LICTOR, piped, run,
+        Finished, lictor_path, piped, run,
         security::ROOT,
         system::{Instant, thread},
     },
@@ -132,7 +132,7 @@ fn current_complaints(world: &World, at: usize) -> Vec<String> {
 }
 
 fn status(place: &Place) -> Finished {
-    let mut command = piped(LICTOR);
+    let mut command = piped(lictor_path());
     command.args(["status", "-format=json", "-token", ROOT, "-http-addr", &place.api.http().to_string()]);
     run(&mut command)
 }

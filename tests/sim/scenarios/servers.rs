@@ -12,8 +12,9 @@ use hickory_proto::{op::ResponseCode, rr::RecordType};
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, LICTOR, copy_folder, fresh_address,
+    Agent, copy_folder, fresh_address,
     host::{Host, NAMES, ONE_OF_THREE, addresses, leader, three_servers, time_until, vote_after_one_second},
+    lictor_path,
     load::check_rolling_restart,
     run_cli, run_with_input,
     system::{Instant, thread},
@@ -216,7 +217,7 @@ fn servers_that_all_have_new_addresses_find_each_other() {
 }
 
 fn rolling_restart_loses_no_write_and_no_name() {
-    let program = Path::new(LICTOR);
+    let program = Path::new(lictor_path());
     check_rolling_restart(program);
 }
 
@@ -357,7 +358,7 @@ fn servers_that_rebuild_the_catalog_give_no_old_answers() {
 
 /// Runs `lictor operator raft recover` and types the name of a datacenter. Returns the output and the exit code.
 pub(super) fn recover(data: &Path, datacenter: &str) -> (String, i32) {
-    let mut command = Command::new(LICTOR);
+    let mut command = Command::new(lictor_path());
     command.args(["operator", "raft", "recover"]).arg(format!("-data-dir={}", data.display()));
     let output = run_with_input(&mut command, &format!("{datacenter}\n"));
     (output.text(), output.code.unwrap())

@@ -14,7 +14,7 @@ use crate::{
     simulator::right_time,
     site::{Site, sleep},
     support::{
-        Agent, DEADLINE, Finished, Folder, LICTOR, Process, host::Host, machine, piped, run, wait_for,
+        Agent, DEADLINE, Finished, Folder, Process, host::Host, lictor_path, machine, piped, run, wait_for,
     },
 };
 
@@ -359,7 +359,7 @@ fn root_needs_access_control_and_upgraded_servers() {
     let open = Agent::start(&["-dev"]);
     let address = format!("-http-addr={}", open.http());
     for words in [&["issue", "api"][..], &["trust"], &["root"]] {
-        let mut command = piped(LICTOR);
+        let mut command = piped(lictor_path());
         command.arg("cert").args(words).arg(&address).env("LICTOR_DIR", &*folder);
         assert_refused(run(&mut command), "access control is disabled");
     }

@@ -22,7 +22,9 @@ use crate::simulator::{
 };
 use lictor_io::host::Signal;
 
-pub const LICTOR: &str = "lictor";
+pub fn lictor_path() -> &'static str {
+    "lictor"
+}
 /// The variable that names the machine of a process. Without it, the address in `-bind` does.
 pub const MACHINE: &str = "MACHINE";
 
@@ -81,7 +83,7 @@ impl Process {
     }
 
     fn start_with_input(command: &Command, input: &str) -> Process {
-        assert_eq!(command.get_program(), LICTOR, "only lictor can be simulated");
+        assert_eq!(command.get_program(), lictor_path(), "only lictor can be simulated");
         let text = |text: &OsStr| text.to_str().unwrap().to_string();
         let arguments: Vec<String> = command.get_args().map(text).collect();
         let variables: BTreeMap<_, _> =

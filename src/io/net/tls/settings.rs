@@ -21,7 +21,6 @@ pub struct Settings {
     pub server_name: String,
     pub auto_encrypt: AutoEncrypt,
     /// The directory of `lictor cert`, which may be missing. `None` unless the agent was invited.
-    #[doc(hidden)]
     pub service_certificates: Option<PathBuf>,
 }
 

@@ -1,8 +1,8 @@
 //! The harness of all test programs: it starts agents and other programs, sends requests, and waits for conditions. The
-//! benches use `dns`, `finished`, `folder`, `process`, `system`, `wait` and `xds`, which depend only on each other. The
-//! simulator replaces `process` and `system`.
+//! benches use it, too. The simulator compiles some of these files itself, with its own `process` and `system`.
 
-#![allow(dead_code, unused_imports, unused_macros, reason = "each program uses its own part")]
+// These constructors create files and random keys, which nobody expects of `Default`.
+#![allow(clippy::new_without_default)]
 
 mod address;
 mod agent;
