@@ -50,7 +50,7 @@ use lictor_io::{
     telemetry::Telemetry,
 };
 use lictor_mesh::{Mesh, xds::Xds};
-use open::{STOP_LIMIT, TOKENS_REFUSED, configure_cluster, open_cluster, read_seed, secure_rpc};
+use open::{STOP_LIMIT, configure_cluster, open_cluster, read_seed, secure_rpc};
 use shared::{LiveSettings, Metrics, Shared};
 use sockets::{bind::Listeners, grpc_ports};
 
@@ -410,13 +410,7 @@ impl Agent {
                 None => std::future::pending().await,
             }
         };
-        let gate = self.shared.cluster.raft().map(|raft| raft.waiters().token_gate.refused.clone());
-        let tokens_refused = gate.unwrap_or_default();
         let ended = tokio::select! {
-            () = tokens_refused.cancelled() => {
-                tracing::error!("{TOKENS_REFUSED}");
-                return;
-            }
             ended = self.tasks.join_next() => ended,
             Some(ended) = self.dns_tasks.join_next() => Some(ended),
             ended = storage_thread => {

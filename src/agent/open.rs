@@ -5,7 +5,6 @@ use std::{mem::take, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use super::{gossip::membership::Membership, host::interfaces};
 use lictor_admission::Seed;
 use lictor_api::grpc::GrpcServer;
-use lictor_catalog::Subscribe;
 use lictor_cluster::{
     Cluster, ClusterTasks, Identity, MeshSettings, SAVED_TOKENS_FILE, ServerSettings, Suspicion,
 };
@@ -19,9 +18,6 @@ pub const STOP_LIMIT: Duration = Duration::from_secs(10);
 /// Sizes of the Raft log in bytes at which a snapshot replaces it: the first for a log on disk, the second
 /// for one in memory.
 const LOG_BYTES_MAX: [usize; 2] = [16 << 20, 1 << 20];
-
-/// Error with which a server stops if it ignores the block `acl` and its catalog has tokens.
-pub const TOKENS_REFUSED: &str = "the catalog has access tokens, but -ignore-security-key disables access control on this server: it stops, so that it does not serve the catalog to every client; remove the flag";
 
 /// How long a server collects network coordinates before it writes them together.
 const COORDINATE_INTERVAL: Duration = Duration::from_secs(5);
@@ -105,15 +101,7 @@ pub async fn open_cluster(
     let replicas = settings.replicas.clone();
     let (cluster, cluster_tasks) =
         Cluster::open(identity.clone(), members, rpc, replicas, state_dir, acls, server).await?;
-    cluster.set_ignored_keys(take(&mut settings.ignored_security.keys));
-    if let Some(raft) = cluster.raft().filter(|_| settings.ignored_security.lacks_acls) {
-        let gate = &raft.waiters().token_gate;
-        gate.close(|| raft.catalog());
-        if gate.refused.is_cancelled() {
-            let _timeout = tokio::time::timeout(STOP_LIMIT, cluster_tasks.stop()).await;
-            return Err(TOKENS_REFUSED.into());
-        }
-    }
+    cluster.set_ignored_keys(take(&mut settings.ignored_security_keys));
     cluster.admission().follow(membership.pool.admitted());
     Ok((cluster, cluster_tasks))
 }

@@ -95,7 +95,8 @@ pub struct Settings {
     pub mesh: MeshSettings,
     /// Further addresses of the node by their tags, such as `lan_ipv6`.
     pub tagged_addresses: Vec<(&'static str, IpAddr)>,
-    pub ignored_security: IgnoredSecurity,
+    /// Paths of the security settings that have no effect because of `-ignore-security-key`.
+    pub ignored_security_keys: Vec<String>,
     /// `None` if this agent does not register containers.
     pub containers: Option<containers::Settings>,
 }
@@ -132,13 +133,4 @@ impl Default for PoolSettings {
             server_tags: Tags::new(),
         }
     }
-}
-
-/// Security settings that have no effect because of `-ignore-security-key`.
-#[derive(Clone, Debug, Default)]
-pub struct IgnoredSecurity {
-    /// Paths of the keys, such as `acl.enabled`.
-    pub keys: Vec<String>,
-    /// Whether one of them would restrict requests without a token.
-    pub lacks_acls: bool,
 }

@@ -59,7 +59,7 @@ fn remove_host_keys(value: &mut Value) {
 }
 
 fn read_config(members: Vec<Member>) {
-    let diagnostics = Diagnostics { ignored_security: vec!["acl".into()], ..Diagnostics::default() };
+    let diagnostics = Diagnostics { ignored_security: vec!["auto_config".into()], ..Diagnostics::default() };
     let mut trees = [members];
     let expander = Expander::new(|| Ok(template::examples()), false);
     Definitions::take(&mut trees, &expander, &diagnostics);

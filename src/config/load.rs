@@ -17,7 +17,6 @@ use super::{
     services::{config_entries, definitions::Definitions, grpc},
     settings, watches,
 };
-use crate::agent;
 use lictor_catalog::{
     acl::DefaultPolicy,
     syntax::{Diagnostic, Member, SourceLocation},
@@ -40,9 +39,8 @@ pub fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
 
 /// Works like [`load`]. If there are `texts`, they take the place of the files.
 pub fn load_from(flags: &Flags, texts: Option<FileTexts>) -> Result<Config, ConfigErrors> {
-    let new_diagnostics =
-        || Diagnostics { ignored_security: flags.ignored_security.clone(), ..Diagnostics::default() };
-    let diagnostics = new_diagnostics();
+    let diagnostics =
+        Diagnostics { ignored_security: flags.ignored_security.clone(), ..Diagnostics::default() };
     let mut files = sources::file_states(flags);
     if let Some(texts) = &texts {
         // Files with another content count as changed since they were loaded.
@@ -59,6 +57,7 @@ pub fn load_from(flags: &Flags, texts: Option<FileTexts>) -> Result<Config, Conf
         let text = format!("Unexpected extra arguments: [{}]", flags.extra.join(" "));
         diagnostics.error(SourceLocation::default(), text);
     }
+    ignored_keys::check(&diagnostics);
     let all_sources_read = diagnostics.error_count() == 0;
     let expander = Expander::new(interfaces::read, flags.validate);
     let definitions = Definitions::take(&mut trees, &expander, &diagnostics);
@@ -72,10 +71,9 @@ pub fn load_from(flags: &Flags, texts: Option<FileTexts>) -> Result<Config, Conf
         sources::unwrap_blocks(tree);
         sources::merge(&mut merged, tree.clone());
     }
-    ignored_keys::remove(&mut merged, &mut trees, &diagnostics);
     // First check each source alone, so that errors in overridden values are found too. Warnings come from
     // the merged configuration.
-    let per_source = new_diagnostics();
+    let per_source = Diagnostics::default();
     for tree in &mut trees {
         remove_templates(tree);
         settings::read(tree, flags, &per_source);
@@ -113,9 +111,7 @@ pub fn load_from(flags: &Flags, texts: Option<FileTexts>) -> Result<Config, Conf
     config.warnings = warnings.iter().map(Diagnostic::to_string).collect();
     config.files = files;
     config.texts = config.is_invited().then_some(texts);
-    let keys = ignored.into_inner();
-    let lacks_acls = keys.iter().any(|key| ignored_keys::restricts_access(key));
-    config.agent.ignored_security = agent::IgnoredSecurity { keys, lacks_acls };
+    config.agent.ignored_security_keys = ignored.into_inner();
     config.agent.mesh.is_enabled &= entries.is_some();
     config.agent.mesh.entries = entries.unwrap_or_default();
     let reloadable = &mut config.agent.reloadable;
@@ -285,8 +281,8 @@ fn check_conflicts(
 /// Checks the rules for TLS, and returns its settings. Without a certificate, the port of HTTPS stays closed.
 fn read_tls(config: &mut Config, merged: &[Member], diagnostics: &Diagnostics) -> net::tls::Settings {
     // Invalid values were already reported.
-    let mut settings = tls::read(&mut Fields::top(merged, &diagnostics.empty_copy()))
-        .settings(&config.node_name, diagnostics);
+    let mut settings =
+        tls::read(&mut Fields::top(merged, &Diagnostics::default())).settings(&config.node_name, diagnostics);
     settings.auto_encrypt.is_for_https &= !config.agent.https_addrs.is_empty();
     if settings.has_https_certificate() || diagnostics.error_count() > 0 {
         return settings;

@@ -131,7 +131,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         pool,
         wan_pool: wan_pool.unwrap_or_default(),
         tagged_addresses: addresses::read_tagged(&mut top),
-        ignored_security: Default::default(),
+        ignored_security_keys: Vec::new(),
         containers: None,
         encryption: encryption::read(&mut top, data_dir.as_deref(), dev),
     };

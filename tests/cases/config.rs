@@ -186,7 +186,7 @@ fn summary(config: &Config, host_name: &str) -> Vec<String> {
         format!("node_meta {node_meta:?}"),
         format!("advertise {advertise} {advertise_wan}"),
         format!("tagged addresses {:?}", agent.tagged_addresses),
-        format!("{:?}", agent.ignored_security),
+        format!("ignored security keys {:?}", agent.ignored_security_keys),
         format!(
             "ports server {} serf {} {:?}",
             config.server_port, config.serf_lan_port, config.serf_wan_port

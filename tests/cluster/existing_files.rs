@@ -83,34 +83,17 @@ fn slips_are_corrected_in_every_api() {
     assert_eq!(stored("a")[2], "critical");
 }
 
-/// The second server gets the tokens through Raft while it runs, and the first one finds them in its data directory.
 #[test]
-fn server_that_ignores_access_control_stops_when_the_catalog_has_tokens() {
+fn server_that_should_ignore_access_control_does_not_start() {
     let acl = format!(
         r#"acl {{ enabled = true, default_policy = "deny", tokens {{ initial_management = "{ROOT}" }} }}"#
     );
-    let (files, data, address) = ([("acl.hcl", &*acl)], Folder::new(), fresh_address());
-    let [first_dir, second_dir] = ["a", "b"].map(|name| format!("-data-dir={}", data.join(name).display()));
-    let (secured, ignores) = (["-server", "-bootstrap", &first_dir], "-ignore-security-key=acl");
-    let ignoring = [&secured[..], &[ignores]].concat();
-    let first = Agent::start_at(address, &ignoring, &files);
-    first.put_ok("/v1/kv/a", "open");
-    let (output, _, code) = run_cli(&first, &["status"]);
-    assert!(output.contains("because of -ignore-security-key: acl") && code == 0, "{code}: {output}");
-    drop(first);
-    let first = Agent::start_at(address, &secured, &files);
-    let has_tokens = || (first.request("GET", &format!("/v1/kv/a?token={ROOT}"), "").0 == 200).then_some(());
-    wait_for("the management token", has_tokens, || first.log());
-    assert_eq!(first.request("GET", "/v1/kv/a", "").0, 403);
-    let join = format!("-retry-join=exec=echo {address}");
-    let second = Agent::spawn(&["-server", "-node=test-2", &second_dir, &join, ignores], &files);
-    let assert_stops = |mut agent: Agent| {
-        let log = agent.finish(4 * DEADLINE).text();
-        assert!(log.contains("the catalog has access tokens") && log.contains("code=1"), "{log}");
-    };
-    assert_stops(second);
-    drop(first);
-    assert_stops(Agent::launch(piped(lictor_path()), address, &ignoring, &files));
+    let data = Folder::new();
+    let flags = ["-server", "-bootstrap", &data.data_flag(), "-ignore-security-key=acl"];
+    let mut agent = Agent::launch(piped(lictor_path()), fresh_address(), &flags, &[("acl.hcl", &acl)]);
+    let output = agent.finish(4 * DEADLINE);
+    assert_eq!(output.code, Some(1));
+    assert!(output.text().contains("delete the key from the configuration, too"), "{}", output.text());
 }
 
 #[test]

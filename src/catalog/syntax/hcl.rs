@@ -34,11 +34,6 @@ pub fn parse_config(file: &Arc<str>, text: &str) -> Result<Value, Diagnostic> {
     parse_with(file, text, Syntax { has_placeholders: true, is_former: false })
 }
 
-/// Parses a configuration file in the former syntax, so that an agent still starts with a file that only this accepts.
-pub fn parse_former_config(file: &Arc<str>, text: &str) -> Result<Value, Diagnostic> {
-    parse_with(file, text, Syntax { has_placeholders: true, is_former: true })
-}
-
 fn parse_with(file: &Arc<str>, text: &str, syntax: Syntax) -> Result<Value, Diagnostic> {
     let mut reader = Reader { cursor: Cursor::new(file, text), syntax };
     if reader.cursor.rest().trim_start().starts_with('{') {

@@ -370,14 +370,6 @@ fn config_reader(
             Loaded::load(&config.agent.reloadable.tls)
                 .map_err(|error| format!("Failed reloading tls configuration: {error}"))?;
         }
-        let ignored = &started.agent.ignored_security.keys;
-        if let Some(key) = config.agent.ignored_security.keys.iter().find(|key| !ignored.contains(key))
-            && config.agent.reloadable.tls != started.agent.reloadable.tls
-        {
-            return Err(format!(
-                "-ignore-security-key would now ignore {key} and change the settings of TLS; correct them, or restart the agent"
-            ));
-        }
         let mut all = validate::warnings_of(&config);
         all.iter().for_each(|warning| tracing::warn!("{warning}"));
         for key in started.keys_changed_until_restart(&config) {

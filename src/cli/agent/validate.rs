@@ -27,7 +27,7 @@ pub struct Validate {
     /// syntax of all files, whatever their extension: hcl or json
     #[arg(long, value_name = "FORMAT")]
     config_format: Option<String>,
-    /// ignore this security setting, such as auto_encrypt; repeatable
+    /// ignore this security setting, such as auto_config; repeatable
     #[arg(long, value_name = "KEY")]
     ignore_security_key: Vec<String>,
     /// for ExecReload: also load the certificates, and fail with code 2, because the unit takes 1 for success

@@ -376,11 +376,6 @@ impl<'a> Fields<'a> {
 }
 
 impl Diagnostics {
-    /// Returns diagnostics without messages that ignore the same security settings.
-    pub fn empty_copy(&self) -> Diagnostics {
-        Diagnostics { ignored_security: self.ignored_security.clone(), ..Diagnostics::default() }
-    }
-
     pub fn error_count(&self) -> usize {
         self.errors.borrow().len()
     }

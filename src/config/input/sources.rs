@@ -81,7 +81,7 @@ pub fn parse(flags: &Flags, texts: &FileTexts, diagnostics: &Diagnostics) -> Vec
     trees.push(scalars);
     for (at, fragment) in flags.fragments.iter().enumerate() {
         let file: Arc<str> = format!("flags-{at}.hcl").into();
-        trees.extend(into_members(parse_hcl(&file, fragment, diagnostics), diagnostics));
+        trees.extend(into_members(hcl::parse_config(&file, fragment), diagnostics));
     }
     trees
 }
@@ -266,7 +266,7 @@ fn parse_text(
     }
     let parsed = match format.or(Format::from_path(path)) {
         Some(Format::Json) => parse_json(&file, text, diagnostics),
-        _ => parse_hcl(&file, text, diagnostics),
+        _ => hcl::parse_config(&file, text),
     };
     into_members(parsed, diagnostics)
 }
@@ -293,16 +293,6 @@ fn find_replaced(value: &Value) -> Option<&Member> {
         }
         _ => None,
     }
-}
-
-/// Parses HCL. A text that only earlier versions accept is read as they do, with a warning.
-fn parse_hcl(file: &Arc<str>, text: &str, diagnostics: &Diagnostics) -> Result<Value, Diagnostic> {
-    hcl::parse_config(file, text).or_else(|error| {
-        let Ok(former) = hcl::parse_former_config(file, text) else { return Err(error) };
-        let reading = "the file is read as by earlier versions, where an indented marker does not end a heredoc and /*/ is a whole comment";
-        diagnostics.warn(error.location, format!("{}; {reading}", error.text));
-        Ok(former)
-    })
 }
 
 /// Returns the members of the object that a file contains. Reports an error if it contains something else.

@@ -1,6 +1,6 @@
 //! Reads the block `auto_encrypt`, with which client agents get their certificates from the servers.
 
-use crate::{input::reader::Fields, own_address::is_invited, unsupported_keys::warn_of_ignored};
+use crate::{input::reader::Fields, own_address::is_invited};
 use lictor_io::net::tls::AutoEncrypt;
 
 /// Reads the block, and reports invalid values.
@@ -15,17 +15,9 @@ fn wants_https(top: &mut Fields) -> bool {
 
 fn read_block(top: &mut Fields) -> AutoEncrypt {
     let Some(mut block) = top.block("auto_encrypt") else { return AutoEncrypt::default() };
-    let mut switch = |key| {
-        let (is_on, path) = (block.bool(key) == Some(true), block.path(key));
-        // Agents that started with the flag must still reach the others.
-        let is_ignored = is_on && block.diagnostics.ignores_security(&path);
-        if is_ignored {
-            warn_of_ignored(block.diagnostics, &path, block.location_of(key));
-        }
-        is_on && !is_ignored
-    };
-    let mut settings =
-        AutoEncrypt { requests: switch("tls"), allows: switch("allow_tls"), ..AutoEncrypt::default() };
+    let requests = block.bool("tls") == Some(true);
+    let allows = block.bool("allow_tls") == Some(true);
+    let mut settings = AutoEncrypt { requests, allows, ..AutoEncrypt::default() };
     settings.dns_names = block.texts("dns_san").unwrap_or_default();
     settings.dns_names.retain(|name| !name.is_empty() && name != "localhost");
     for text in block.texts("ip_san").unwrap_or_default() {

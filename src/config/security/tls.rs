@@ -3,10 +3,7 @@
 use rustls::CipherSuite;
 
 use super::auto_encrypt;
-use crate::{
-    input::reader::{DEFAULT_APPLIES, Diagnostics, Fields},
-    unsupported_keys::warn_of_ignored,
-};
+use crate::input::reader::{DEFAULT_APPLIES, Diagnostics, Fields};
 use lictor_catalog::syntax::SourceLocation;
 use lictor_io::net::tls::{
     AuthorityFiles, AutoEncrypt, CipherSuiteError, ConnectionSettings, IdentityFiles, Missing, Settings,
@@ -211,19 +208,6 @@ fn read_cipher_suites(fields: &mut Fields, key: &str) -> Option<Vec<CipherSuite>
 }
 
 impl Keys {
-    /// Returns the paths of the enabled keys that verify the connections between agents, and the paths that they have in
-    /// `tls.internal_rpc`.
-    pub fn verification_between_agents(&self) -> Vec<String> {
-        let block = self.internal_rpc.inherit(&self.defaults);
-        let keys = [
-            ("verify_incoming", block.verify_incoming),
-            ("verify_outgoing", block.verify_outgoing),
-            ("verify_server_hostname", block.verify_server_hostname),
-        ];
-        let enabled = keys.into_iter().filter_map(|(key, it)| Some((key, it.filter(|it| it.value)?)));
-        enabled.flat_map(|(key, it)| [format!("tls.internal_rpc.{key}"), it.path]).collect()
-    }
-
     /// Returns whether HTTPS gets its certificate from the servers. A certificate in a file replaces that.
     pub fn has_automatic_https(&self) -> bool {
         self.auto_encrypt.is_for_https && self.https.inherit(&self.defaults).cert_file.is_none()
@@ -233,9 +217,8 @@ impl Keys {
     pub fn settings(mut self, node_name: &str, diagnostics: &Diagnostics) -> Settings {
         self.auto_encrypt.is_for_https = self.has_automatic_https();
         self.defaults.check_cipher_suites(diagnostics);
-        let [https, grpc, mut internal_rpc] =
+        let [https, grpc, internal_rpc] =
             [&self.https, &self.grpc, &self.internal_rpc].map(|block| block.inherit(&self.defaults));
-        internal_rpc.remove_ignored(diagnostics);
         let (is_automatic, is_invited) = (self.auto_encrypt.requests, self.auto_encrypt.is_invited);
         let internal_rpc = internal_rpc.settings(is_automatic || is_invited, diagnostics);
         Settings {
@@ -296,20 +279,6 @@ impl Block {
             let text =
                 format!("{}: TLS 1.3 cipher suites are not configurable; the key is ignored", suites.path);
             diagnostics.warn(suites.location.clone(), text);
-        }
-    }
-
-    /// Removes the keys that `tls.internal_rpc` has inherited, if the operator ignores them for this block.
-    fn remove_ignored(&mut self, diagnostics: &Diagnostics) {
-        for (key, setting) in [
-            ("verify_incoming", &mut self.verify_incoming),
-            ("verify_outgoing", &mut self.verify_outgoing),
-            ("verify_server_hostname", &mut self.verify_server_hostname),
-        ] {
-            let path = format!("tls.internal_rpc.{key}");
-            if let Some(ignored) = setting.take_if(|it| it.value && diagnostics.ignores_security(&path)) {
-                warn_of_ignored(diagnostics, &path, ignored.location);
-            }
         }
     }
 

@@ -1,7 +1,6 @@
 //! Publishes versions of a catalog, and wakes the readers that wait for their changes. Servers, replicas and the parts
 //! of a catalog that tokens may read all use it.
 
-mod token_gate;
 mod waiters;
 
 use std::sync::Arc;
@@ -49,24 +48,18 @@ impl Publisher {
         if self.retired.iter().any(Retired::is_unused) || !self.waiters.is_unwatched(topics) {
             return false;
         }
-        if let Some(previous) = self.swap(catalog.clone()) {
-            let previous = previous.map(|catalog| Retired { catalog, is_large: false });
-            self.retired.extend(previous.filter(|previous| !previous.is_unused()));
-            // A reader may have begun to wait in the meantime.
-            self.waiters.wake(topics);
-        }
+        let previous = self.published.swap(Some(Arc::new(catalog.clone())));
+        let previous = previous.map(|catalog| Retired { catalog, is_large: false });
+        self.retired.extend(previous.filter(|previous| !previous.is_unused()));
+        // A reader may have begun to wait in the meantime.
+        self.waiters.wake(topics);
         true
-    }
-
-    /// Replaces the published catalog, and returns the former value. Returns `None` if the catalog is refused.
-    fn swap(&self, catalog: Catalog) -> Option<Option<Arc<Catalog>>> {
-        self.waiters.token_gate.pass(catalog, |catalog| self.published.swap(Some(Arc::new(catalog))))
     }
 
     /// Publishes a catalog, and wakes the readers that wait for these topics.
     pub fn publish(&mut self, catalog: Catalog, topics: &AHashSet<Topic>) {
         let is_replaced = topics.contains(&Topic::Everything);
-        let Some(previous) = self.swap(catalog) else { return };
+        let previous = self.published.swap(Some(Arc::new(catalog)));
         self.retired.extend(previous.map(|catalog| Retired { catalog, is_large: false }));
         if is_replaced {
             self.retired.iter_mut().for_each(|old| old.is_large = true);

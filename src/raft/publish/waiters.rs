@@ -13,7 +13,6 @@ use std::{
 
 use tokio::sync::Notify;
 
-use super::token_gate::TokenGate;
 use lictor_catalog::{Blob, Topic, WakeReason};
 use lictor_io::{mutex::lock, telemetry::Counter};
 
@@ -29,8 +28,6 @@ pub struct Waiters {
     replaced: AtomicU64,
     dropped: Counter,
     woken: Counter,
-    /// Decides which catalogs the readers get.
-    pub token_gate: TokenGate,
 }
 
 /// Waits for a change to certain topics. To miss no change, register first, then read the catalog, then wait.
