@@ -21,7 +21,7 @@ use std::{
 
 use lictor_catalog::{Check, Command, Map, Node, Register, Service, ServiceAddress, Status, Subscribe, Text};
 use lictor_dns::{CatalogState, Client, Responder, Settings, StaticZones, Transport, View};
-use lictor_raft::{self as raft, Raft};
+use lictor_raft::{self as raft, Proposer, Raft};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -107,7 +107,7 @@ impl Fleet {
                     if at >= self.instances {
                         return;
                     }
-                    raft.propose(self.registration(at, turn))
+                    raft.propose(self.registration(at, turn), Proposer::Agent)
                         .await
                         .expect("this server leads")
                         .expect("the registration is valid");

@@ -16,6 +16,7 @@ use lictor_io::{
     net::tls::{Loaded, Tls},
     telemetry::Monitor,
 };
+use lictor_raft::Proposer;
 
 const DEADLINE: Duration = Duration::from_secs(120);
 const SECRET: &str = "11111111-0000-4000-8000-000000000000";
@@ -63,7 +64,7 @@ async fn secondary_datacenter_copies_a_declared_table() {
     let [primary, secondary] = [&north, &south].map(|agent| agent.shared.cluster.raft().unwrap());
     timeout(DEADLINE, north.shared.cluster.ready().wait_for(|ready| *ready)).await.unwrap().unwrap();
     for command in [write_entry("web", "a"), write_entry("db", "b"), delete_entry("web")] {
-        primary.propose(command).await.unwrap().unwrap();
+        primary.propose(command, Proposer::Agent).await.unwrap().unwrap();
         loop {
             let changed = secondary.subscribe(vec![Table::ConfigEntries.topic()]);
             if entries(&secondary.catalog()) == entries(&primary.catalog()) {
@@ -83,7 +84,7 @@ async fn change_directly_after_the_start_causes_an_event() {
     let raft = agent.shared.cluster.raft().unwrap();
     timeout(DEADLINE, agent.shared.cluster.ready().wait_for(|ready| *ready)).await.unwrap().unwrap();
     let node = Node { name: "elm".into(), address: "10.0.0.1".into(), ..Node::default() };
-    raft.propose(Command::Register(Box::new(Register { node, ..Register::default() })))
+    raft.propose(Command::Register(Box::new(Register { node, ..Register::default() })), Proposer::Agent)
         .await
         .unwrap()
         .unwrap();

@@ -122,7 +122,7 @@ pub use store::virtual_ip::{VIRTUAL_TAG, VirtualRange};
 pub use store::zone_versions::{
     ReadFilter, ReadRules, ZoneSerial, ZoneSettings, ZoneVersion, ZoneWrite, is_newer_serial,
 };
-pub use table::{ACLS, AnyRecord, Export, RELEASED_VERSION, RecordKey, TABLES, Table};
+pub use table::{ACLS, AnyRecord, Export, OWN_ENCODINGS_VERSION, RecordKey, TABLES, Table};
 
 use index::{address_index::AddressEntry, check_owners::CheckOwners, node_instances::NodeInstances};
 use table::Stored;

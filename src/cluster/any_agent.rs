@@ -7,6 +7,7 @@ use super::{
     problems,
     router::{Consistency, Contact, Place, Rules, Sender},
     server::metrics::WriteDurations,
+    server::writes::Rights,
     state::{Cluster, Role},
     write_error::WriteError,
 };
@@ -139,16 +140,11 @@ impl Cluster {
         }
     }
 
-    /// Writes a command of this agent to the catalog, and records how long that took.
+    /// Writes a command of this agent to the catalog. `attribution` states which requests of clients have caused it.
     ///
     /// # Errors
     /// If the token lacks a right for the command, or if the write fails.
-    pub async fn propose(&self, command: Command, token: &Secret) -> Result<Reply, WriteError> {
-        self.propose_for(Sender::Client, command, Some(token)).await
-    }
-
-    /// Works like [`Cluster::propose`], and states which requests of clients have caused the command.
-    pub(crate) async fn propose_attributed(
+    pub async fn propose(
         &self,
         command: Command,
         token: &Secret,
@@ -157,23 +153,9 @@ impl Cluster {
         let attribution = attribution.clone();
         match self.server() {
             Some(server) => {
-                server.propose_attributed(Sender::Client, command, Some(token), attribution).await
+                server.propose_via_leader(Sender::Client, command, Rights::OfToken(token), attribution).await
             }
-            None => Ok(self.rpc.propose_attributed(&command, token, attribution).await?),
-        }
-    }
-
-    /// Writes a command that another agent has sent, or one of this agent. The leader executes it. Without a token, no
-    /// rights are checked.
-    pub async fn propose_for(
-        &self,
-        sender: Sender,
-        command: Command,
-        token: Option<&Secret>,
-    ) -> Result<Reply, WriteError> {
-        match self.server() {
-            Some(server) => server.propose_for(sender, command, token).await,
-            None => Ok(self.rpc.propose(&command, &token.cloned().unwrap_or_default()).await?),
+            None => Ok(self.rpc.propose(&command, token, attribution).await?),
         }
     }
 

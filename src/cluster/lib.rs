@@ -23,8 +23,6 @@ mod client;
 mod clock;
 pub mod data_dir;
 mod datacenters;
-#[cfg(not(test))]
-mod delegates;
 mod departures;
 pub mod federation;
 mod grpc_endpoints;
@@ -81,6 +79,7 @@ pub use server::{
     operator::PeerName,
     reports::REPORT_INTERVAL,
     snapshot::Archive,
+    writes::Rights,
 };
 pub use server_view::ServerView;
 pub use state::Cluster;

@@ -46,6 +46,10 @@ pub enum WatchTarget {
     Events(String),
     /// The definition of the service with this ID on the agent.
     AgentService(String),
+    /// The result of `lictor status`. Servers run this watch, and client agents only with `is_on_client`.
+    Status {
+        is_on_client: bool,
+    },
 }
 
 /// Parameters that select a target. Empty texts count as unset.
@@ -66,9 +70,7 @@ pub struct WatchParameters {
 /// Types that belong to the service mesh. Earlier versions ignored them, so their errors must not stop an agent.
 const MESH_TYPES: [&str; 3] = ["agent_service", "connect_leaf", "connect_roots"];
 const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The path of the type `status`. That type has no variant of its own, because [`WatchTarget`] is a released enum.
-const STATUS_PATH: &str = "/v1/agent/status";
-/// The key with which a client agent runs a status watch. The target has it as a parameter.
+/// The key with which a client agent runs a status watch.
 const ON_CLIENT: &str = "on_client";
 
 /// Names the program, or the scheme, host and port of the URL. The rest may be a secret.
@@ -107,6 +109,7 @@ impl fmt::Display for WatchTarget {
             WatchTarget::Key(key) => write!(f, "key {key}"),
             WatchTarget::Prefix(prefix) => write!(f, "keys with the prefix {prefix}"),
             WatchTarget::Path(path, _) => f.write_str(path.trim_start_matches("/v1/")),
+            WatchTarget::Status { .. } => f.write_str("agent/status"),
             WatchTarget::Events(name) => write!(f, "events {name}"),
             WatchTarget::AgentService(id) => write!(f, "agent/service/{id}"),
         }
@@ -168,7 +171,7 @@ impl WatchTarget {
                 };
                 (list(path, Vec::new()), &["filter", "service", "state"])
             }
-            "status" => (list(STATUS_PATH.into(), Vec::new()), &[]),
+            "status" => (WatchTarget::Status { is_on_client: false }, &[]),
             "event" => (WatchTarget::Events(name.unwrap_or_default()), &["name"]),
             "connect_roots" => (list("/v1/agent/connect/ca/roots".into(), Vec::new()), &[]),
             "connect_leaf" => {
@@ -193,12 +196,7 @@ impl WatchTarget {
 
     /// Returns whether the type is `status`.
     pub fn is_status(&self) -> bool {
-        matches!(self, WatchTarget::Path(path, _) if path == STATUS_PATH)
-    }
-
-    /// Returns whether this is a status watch that a client agent runs, too.
-    pub fn is_status_on_client(&self) -> bool {
-        matches!(self, WatchTarget::Path(_, query) if query.iter().any(|(name, _)| *name == ON_CLIENT))
+        matches!(self, WatchTarget::Status { .. })
     }
 
     fn is_of_mesh(&self) -> bool {
@@ -277,8 +275,8 @@ fn read_watch(mut fields: Fields, kind: Option<String>, errors_before: usize) ->
         return None;
     }
     let mut target = WatchTarget::new(parameters);
-    if is_on_client && let Ok(WatchTarget::Path(_, query)) = &mut target {
-        query.push((ON_CLIENT, String::new()));
+    if let Ok(status @ WatchTarget::Status { .. }) = &mut target {
+        *status = WatchTarget::Status { is_on_client };
     }
     let target = target
         .map_err(|error| diagnostics.error(location, format!("Failed to parse watch ({path}): {error}")));

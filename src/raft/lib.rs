@@ -96,6 +96,7 @@ pub use state_machine::RecentChanges;
 pub use storage::appends::Appends;
 pub use storage::recover::Recovery;
 pub use types::Types;
+pub use writes::batch::Proposer;
 pub use writes::failures::Stall;
 pub use writes::propose_error::ProposeError;
 pub use writes::queue::Backlog;

@@ -33,7 +33,7 @@ async fn command_is_applied_and_published() {
     let raft = TestServer::new().await;
     assert!(raft.is_leader() && raft.leader() == Some(ADDRESS.into()), "a single server becomes the leader");
     assert!(raft.published().load().is_none(), "nothing is published before the first apply");
-    let reply = raft.propose(register("ash", 80)).await.unwrap().unwrap();
+    let reply = raft.propose(register("ash", 80), Proposer::Agent).await.unwrap().unwrap();
     assert!(reply.changed);
     assert_eq!((raft.catalog().index(), reply.index), (1, 1));
     raft.stop().await;
@@ -58,24 +58,24 @@ async fn single_leader_has_no_timers() {
 #[tokio::test]
 async fn only_changes_are_published_and_wake_waiters() {
     let raft = TestServer::new().await;
-    raft.propose(register("ash", 80)).await.unwrap().unwrap();
+    raft.propose(register("ash", 80), Proposer::Agent).await.unwrap().unwrap();
     let wait = raft.waiters().register(vec![Topic::Service("web".into()), Topic::Nodes, Topic::Checks]);
     let mut changed = Box::pin(wait.changed());
     let before = raft.catalog();
 
-    let same = raft.propose(register("ash", 80)).await.unwrap().unwrap();
+    let same = raft.propose(register("ash", 80), Proposer::Agent).await.unwrap().unwrap();
     assert!(!same.changed && same.index == 1, "an equal registration does not raise the index");
-    let refused = raft.propose(register("", 80)).await.unwrap();
+    let refused = raft.propose(register("", 80), Proposer::Agent).await.unwrap();
     assert_eq!(refused.unwrap_err().to_string(), "Must provide node");
     let other = Command::Register(Box::new(Register {
         service: Some(Service { name: "other".into(), ..Service::default() }),
         ..registration("ash")
     }));
     assert!(Arc::ptr_eq(&before, &raft.catalog()), "commands without changes publish no catalog");
-    assert!(raft.propose(other).await.unwrap().unwrap().changed);
+    assert!(raft.propose(other, Proposer::Agent).await.unwrap().unwrap().changed);
     assert_eq!(poll_once(changed.as_mut()).await, None, "changes to other topics wake no waiters");
 
-    raft.propose(register("ash", 81)).await.unwrap().unwrap();
+    raft.propose(register("ash", 81), Proposer::Agent).await.unwrap().unwrap();
     changed.await;
     assert_eq!(raft.catalog().index(), 3);
     assert_eq!(raft.waiters().topics(), 0);
@@ -91,7 +91,7 @@ async fn waiting_commands_share_a_log_entry() {
         writers.spawn(async move {
             for turn in 0..50u16 {
                 let name = if turn % 5 == 4 { String::new() } else { format!("node-{writer}") };
-                let reply = raft.propose(register(&name, turn)).await.unwrap();
+                let reply = raft.propose(register(&name, turn), Proposer::Agent).await.unwrap();
                 assert_eq!(reply.is_err(), name.is_empty(), "every caller gets its own reply");
             }
         });
@@ -110,8 +110,9 @@ async fn waiting_commands_share_a_log_entry() {
 async fn size_of_a_log_entry_is_limited() {
     let raft = TestServer::new().await;
     let before = last_log_index(&raft);
-    let mut all: Vec<_> =
-        (0..512).map(|_| Box::pin(raft.propose(register_with_output("ash", 4096)))).collect();
+    let mut all: Vec<_> = (0..512)
+        .map(|_| Box::pin(raft.propose(register_with_output("ash", 4096), Proposer::Agent)))
+        .collect();
     for proposal in &mut all {
         assert_eq!(poll_once(proposal).await, None);
     }
@@ -130,7 +131,7 @@ async fn log_size_is_bounded() {
     for turn in 0..2_000 {
         let command = register_with_output(&format!("node-{}", turn % 3), 1_000 + turn);
         written += bytes_of(&command);
-        raft.propose(command).await.unwrap().unwrap();
+        raft.propose(command, Proposer::Agent).await.unwrap().unwrap();
         most = most.max(raft.stats().log_bytes);
     }
     assert!(
@@ -143,12 +144,16 @@ async fn log_size_is_bounded() {
 #[tokio::test]
 async fn excess_proposals_fail_immediately() {
     let raft = TestServer::new().await;
-    let mut all: Vec<_> =
-        (0..writes::queue::HOST_COMMANDS_MAX).map(|_| Box::pin(raft.propose(register("ash", 80)))).collect();
+    let mut all: Vec<_> = (0..writes::queue::HOST_COMMANDS_MAX)
+        .map(|_| Box::pin(raft.propose(register("ash", 80), Proposer::Agent)))
+        .collect();
     for proposal in &mut all {
         assert_eq!(poll_once(proposal).await, None);
     }
-    assert_eq!(poll_once(raft.propose(register("ash", 81))).await, Some(Err(ProposeError::Overloaded)));
+    assert_eq!(
+        poll_once(raft.propose(register("ash", 81), Proposer::Agent)).await,
+        Some(Err(ProposeError::Overloaded))
+    );
     for proposal in all {
         proposal.await.unwrap().unwrap();
     }
@@ -158,7 +163,8 @@ async fn excess_proposals_fail_immediately() {
 #[tokio::test]
 async fn waiting_proposals_fail_when_the_server_stops() {
     let raft = TestServer::new().await;
-    let mut all: Vec<_> = (0..100).map(|_| Box::pin(raft.propose(register("ash", 80)))).collect();
+    let mut all: Vec<_> =
+        (0..100).map(|_| Box::pin(raft.propose(register("ash", 80), Proposer::Agent))).collect();
     for proposal in &mut all {
         assert_eq!(poll_once(proposal).await, None);
     }
@@ -166,7 +172,7 @@ async fn waiting_proposals_fail_when_the_server_stops() {
     for proposal in all {
         assert_eq!(proposal.await, Err(ProposeError::Stopped));
     }
-    assert_eq!(raft.propose(register("ash", 82)).await, Err(ProposeError::Stopped));
+    assert_eq!(raft.propose(register("ash", 82), Proposer::Agent).await, Err(ProposeError::Stopped));
     assert!(raft.published().load().is_none(), "no command was applied");
     raft.stop().await;
 }
@@ -175,14 +181,14 @@ async fn waiting_proposals_fail_when_the_server_stops() {
 #[tokio::test]
 async fn publisher_frees_old_catalogs() {
     let raft = TestServer::new().await;
-    raft.propose(register("ash", 80)).await.unwrap().unwrap();
+    raft.propose(register("ash", 80), Proposer::Agent).await.unwrap().unwrap();
     let read = raft.catalog();
     let weak = Arc::downgrade(&read);
-    raft.propose(register("ash", 81)).await.unwrap().unwrap();
+    raft.propose(register("ash", 81), Proposer::Agent).await.unwrap().unwrap();
     assert_eq!(read.index(), 1);
     drop(read);
     assert!(weak.upgrade().is_some(), "dropping the last reader does not free the catalog");
-    raft.propose(register("ash", 82)).await.unwrap().unwrap();
+    raft.propose(register("ash", 82), Proposer::Agent).await.unwrap().unwrap();
     assert!(weak.upgrade().is_none(), "the next publication frees it");
     raft.stop().await;
 }
@@ -247,11 +253,14 @@ async fn commands_that_other_servers_do_not_understand_are_rejected() {
     let server = TestServer::new().await;
     let new = || Command::SetDatacenterId(uuid::Uuid::from_u128(1));
     server.set_command_version(2);
-    let (rejected, written) = tokio::join!(server.propose(new()), server.propose(register("ash", 80)));
+    let (rejected, written) = tokio::join!(
+        server.propose(new(), Proposer::Agent),
+        server.propose(register("ash", 80), Proposer::Agent)
+    );
     assert_eq!(rejected, Err(ProposeError::Unsupported));
     written.unwrap().unwrap();
     server.set_command_version(3);
-    server.propose(new()).await.unwrap().unwrap();
+    server.propose(new(), Proposer::Agent).await.unwrap().unwrap();
     server.stop().await;
 }
 

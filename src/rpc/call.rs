@@ -248,17 +248,9 @@ impl Client {
         self.shared.tasks.tracker.wait().await;
     }
 
-    /// Proposes a command to Raft and returns the result of applying it.
+    /// Proposes a command to Raft and returns the result of applying it. `attribution` states which requests of clients have
+    /// caused the command.
     pub fn propose<'a>(
-        &'a self,
-        command: &'a Command,
-        token: &'a Secret,
-    ) -> BoxFuture<'a, Result<Reply, CallError>> {
-        self.propose_attributed(command, token, Attribution::default())
-    }
-
-    /// Works like [`Client::propose`], and states which requests of clients have caused the command.
-    pub fn propose_attributed<'a>(
         &'a self,
         command: &'a Command,
         token: &'a Secret,

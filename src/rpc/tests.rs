@@ -293,11 +293,12 @@ async fn all_methods_return_the_response_of_the_handler() {
     let memory = Memory::new();
     let running = Running::start(&memory, Limits::default());
     let client = client(&[running.address]);
-    let reply = client.propose(&register("web", ""), &Secret::default()).await.unwrap();
+    let reply =
+        client.propose(&register("web", ""), &Secret::default(), Attribution::default()).await.unwrap();
     assert_eq!(reply, Ok(Applied { index: 1, changed: true, answer: Answer::Done }));
     let refused = Command::Deregister { node: Text::default(), target: Target::Node };
     assert_eq!(
-        client.propose(&refused, &Secret::default()).await.unwrap(),
+        client.propose(&refused, &Secret::default(), Attribution::default()).await.unwrap(),
         memory.apply(refused.clone()),
         "the client receives the catalog's error"
     );

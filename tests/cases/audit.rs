@@ -182,7 +182,7 @@ fn stated_accessors_are_validated_limited_and_never_a_secret() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client = Client::new(Settings::default(), CancellationToken::new());
         client.update(&[Address { name: "oak".into(), address: (agent.address, 8300).into() }], 2);
-        client.propose_attributed(&command, &Secret(ROOT.into()), attribution).await.unwrap().unwrap();
+        client.propose(&command, &Secret(ROOT.into()), attribution).await.unwrap().unwrap();
     });
 
     let line =

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use lictor_catalog::{Command, Coordinate, Node, NodeCoordinate, Register, Secret, Service, Target};
 use lictor_rpc::{
-    Address, Body, CallError, Client, HttpRequest, ReplicaRequest, Settings, TokenRequest, unpack_rows,
+    Address, Attribution, Body, CallError, Client, HttpRequest, ReplicaRequest, Settings, TokenRequest,
+    unpack_rows,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -33,7 +34,7 @@ async fn permitted(client: &Client, secret: &str) -> Vec<&'static str> {
     let deregister = Command::Deregister { node: "ash".into(), target };
     for (name, command) in [("register", register("ash", "db")), ("deregister", deregister)] {
         // An unknown service is an error only for callers without the right to its node.
-        let reply = client.propose(&command, &secret).await;
+        let reply = client.propose(&command, &secret, Attribution::default()).await;
         add(name, if matches!(reply, Err(CallError::Refused(_))) { Ok(false) } else { reply.map(|_| true) });
     }
     let coordinate = Coordinate { vec: [0.0; 8].into(), ..Coordinate::default() };
@@ -88,7 +89,11 @@ fn requests_between_agents_need_rights() {
         let stop = CancellationToken::new();
         let client = Client::new(Settings::default(), stop.clone());
         client.update(&[Address { name: "oak".into(), address: (agent.address, 8300).into() }], 2);
-        client.propose(&register("ash", "db"), &Secret(ROOT.into())).await.unwrap().unwrap();
+        client
+            .propose(&register("ash", "db"), &Secret(ROOT.into()), Attribution::default())
+            .await
+            .unwrap()
+            .unwrap();
         for (secret, expected) in [
             (
                 ROOT.to_string(),
@@ -109,7 +114,9 @@ fn requests_between_agents_need_rights() {
             assert_eq!(permitted(&client, &secret).await, expected, "{secret}");
         }
         // Commands that only servers write are rejected even with all rights.
-        let other = client.propose(&Command::ForgetTombstones { upto: 1 }, &Secret(ROOT.into())).await;
+        let other = client
+            .propose(&Command::ForgetTombstones { upto: 1 }, &Secret(ROOT.into()), Attribution::default())
+            .await;
         assert!(matches!(other, Err(CallError::Refused(_))), "{other:?}");
         stop.cancel();
     });

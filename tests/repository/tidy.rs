@@ -89,11 +89,11 @@ fn comments_and_names_are_in_plain_english() {
 #[test]
 fn handlers_check_rights_before_they_write() {
     let unchecked = [
-        "propose_as_leader(",
-        ".propose_for(",
-        ".propose_attributed(",
+        "propose_unchecked(",
+        "propose_via_leader(",
+        "raft().propose(",
+        "cluster.propose(",
         "registrations.change(",
-        "registrations.change_for(",
         "registrations.update_check",
     ];
     let without_rights = ["src/api/http/v1/acl/bootstrap.rs", "src/api/http/v1/acl/login.rs"].map(Path::new);

@@ -360,7 +360,7 @@ impl Admissions {
 
 /// Writes to the catalog if this server leads.
 pub(crate) async fn propose(server: &Server, write: HostWrite) -> Result<(), AnswerError> {
-    let reply = server.propose_as_leader(Command::Host(write.into())).await?;
+    let reply = server.propose_unchecked(Command::Host(write.into()), None).await?;
     reply?;
     Ok(())
 }

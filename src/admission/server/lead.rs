@@ -130,7 +130,10 @@ async fn change_own_key(
         && catalog.agents_authority().is_some_and(|authority| is_due(&authority.shared))
     {
         server
-            .propose_as_leader(FederationWrite::ChangeOwnKey { secret: new_seed(random::id), now }.into())
+            .propose_unchecked(
+                FederationWrite::ChangeOwnKey { secret: new_seed(random::id), now }.into(),
+                None,
+            )
             .await??;
         tracing::info!(
             "replacing the gossip key of this datacenter alone, because the primary one does not respond"
@@ -165,7 +168,7 @@ async fn replace_deleted_token(context: &Context, server: &Server, catalog: &Cat
         return false;
     };
     let write = AclWrite::Copy { deleted: Vec::new(), rows: vec![AclRow::Token(token.into())] };
-    let _is_repeated_later = server.propose_as_leader(Command::Acl(write)).await;
+    let _is_repeated_later = server.propose_unchecked(Command::Acl(write), None).await;
     true
 }
 

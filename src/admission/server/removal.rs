@@ -10,6 +10,7 @@ use lictor_catalog::{
 };
 use lictor_cluster::{EndsQuorum, Exit, Server, Voter, WriteError, may_go};
 use lictor_gossip::Status;
+use lictor_raft::Proposer;
 use lictor_rpc::{Actor, responds};
 
 /// Who wants a removal.
@@ -45,7 +46,7 @@ pub async fn remove(
 ) -> Result<Reply, RemovalError> {
     let catalog = server.raft().catalog();
     let Some((token, host)) = revoked_token(&catalog, &command) else {
-        return Ok(server.propose_as_leader(command).await?);
+        return Ok(server.propose_unchecked(command, None).await?);
     };
 
     // Check that the datacenter can do without a server. The next check waits for this write, so that it sees the result.
@@ -67,14 +68,14 @@ pub async fn remove(
             let host = Some(HostIdentity { is_ephemeral: false, ..host.clone() }.into());
             let rows = vec![AclRow::Token(Token { host, ..token.clone() }.into())];
             let write = AclWrite::Copy { deleted: Vec::new(), rows };
-            let _key_changes_later = server.raft().propose(Command::Acl(write)).await;
+            let _key_changes_later = server.raft().propose(Command::Acl(write), Proposer::Agent).await;
         }
     };
 
     // Revoke the token. Raft queues both writes in this order without waiting, so that they normally share a log entry.
     let actor = if let Initiator::Operator { actor, .. } = initiator { Some(actor) } else { None };
     let expected = server.write_events().expect_removal(host, actor);
-    let ((), reply) = join(make_permanent, server.propose_as_leader(command)).await;
+    let ((), reply) = join(make_permanent, server.propose_unchecked(command, None)).await;
     expected.finish_write(&reply);
     let reply = reply?;
 
@@ -89,7 +90,8 @@ pub async fn remove(
 /// Removes the member of a host, and on the leader also its node.
 pub(super) async fn free_name(context: &Context, server: &Server, node: Text) {
     let _is_known = context.pool.force_leave(&node, true).await;
-    let _is_removed = server.propose_as_leader(Command::Deregister { node, target: Target::Node }).await;
+    let _is_removed =
+        server.propose_unchecked(Command::Deregister { node, target: Target::Node }, None).await;
 }
 
 /// Returns the token of a current host that a command revokes.

@@ -23,10 +23,11 @@ use lictor_catalog::{
     Command, ReadRules, Subscribe, Table, TokenError, Topic, Watcher, ZoneSettings, ZoneWrite,
     is_newer_serial,
 };
-use lictor_cluster::{Cluster, RETENTION_TIME, Sender, Server, TokenScope, unix_nanos};
+use lictor_cluster::{Cluster, RETENTION_TIME, Rights, Sender, Server, TokenScope, unix_nanos};
 use lictor_dns::{self as dns, Notifier, Primary};
 use lictor_io::{problems::Code, task::spawn_blocking};
-use lictor_raft::Leadership;
+use lictor_raft::{Leadership, Proposer};
+use lictor_rpc::Attribution;
 
 /// The task of one server.
 pub struct Marker {
@@ -213,7 +214,7 @@ impl Marker {
                 }
             }
         };
-        let reply = self.server.raft().propose_in(term, Command::Zone(write)).await;
+        let reply = self.server.raft().propose(Command::Zone(write), Proposer::Leader { term }).await;
         reply.map_err(|error| error.to_string())?.map(drop).map_err(|refusal| refusal.to_string())
     }
 
@@ -235,7 +236,13 @@ impl Marker {
             } else if serial.is_some() {
                 job.failed("this server lacks the last version, and the leader marks no new one");
                 let request = Command::Zone(ZoneWrite::RequestMark);
-                if let Err(error) = self.server.propose_for(Sender::Client, request, None).await {
+                let write = self.server.propose_via_leader(
+                    Sender::Client,
+                    request,
+                    Rights::Unchecked,
+                    Attribution::default(),
+                );
+                if let Err(error) = write.await {
                     tracing::debug!(%error, "cannot ask the leader for a new version of the DNS zone");
                 }
                 sleep(REQUEST_PAUSE).await;

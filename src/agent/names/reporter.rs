@@ -98,8 +98,8 @@ impl Reporter {
 
     /// Returns whether this client agent is connected to servers that take reports. It must not dial them during an outage.
     fn has_server(&self) -> bool {
-        self.cluster.connected_until().is_some_and(|until| until.into_std() > clock::now())
-            && accepts_reports(&self.cluster)
+        let until = self.cluster.client().and_then(|client| client.connected_until());
+        until.is_some_and(|until| until.into_std() > clock::now()) && accepts_reports(&self.cluster)
     }
 
     /// Returns one removal for each service.

@@ -21,7 +21,7 @@ use lictor_api::http::{
     names::{NameOutage, NamesInUse, ServiceUser, ServiceUsers},
 };
 use lictor_catalog::{
-    Catalog, ServiceName, Subscribe, Text, View,
+    Catalog, ServiceName, Text, View,
     acl::{Operation, Resource, Right},
     fold_key, is_printable,
 };
@@ -79,7 +79,7 @@ impl ServerNames {
         spawn_until(tasks, stop, self.clone().share());
         let driver = Driver::new(self.cluster.supervisor(), "examining the names in use").every(SLOW);
         let work = async move || {
-            lock(&self.table).maintain(&self.cluster.catalog(), self.stopwatch.now());
+            lock(&self.table).maintain(&self.cluster.read_source().catalog(), self.stopwatch.now());
             self.examine().await;
         };
         spawn_until(tasks, stop, driver.run(work));
@@ -150,7 +150,7 @@ impl ServerNames {
     async fn examine_due_names(&self) {
         let Some(dns) = self.dns.get() else { return };
         let _turn = self.examination.lock().await;
-        let catalog = self.cluster.catalog();
+        let catalog = self.cluster.read_source().catalog();
         let now = self.stopwatch.now();
         for name in self.due_names(&catalog, now) {
             // If this query hangs, the next examination begins with the other names.

@@ -9,7 +9,7 @@ use lictor_catalog::{
     Command, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Text, View, ZoneWrite,
     acl::{Operation, Resource, Right},
 };
-use lictor_cluster::{Cluster, Sender, Server, TokenScope};
+use lictor_cluster::{Cluster, Rights, Sender, Server, TokenScope};
 use lictor_dns::{self as dns, ForwardedQuery};
 use lictor_rpc as rpc;
 use lictor_rpc::{
@@ -58,11 +58,11 @@ impl rpc::Handler for RpcHandler {
 
     fn propose(self: Arc<Self>, request: ProposeRequest) -> Pending<Result<Reply, Failure>> {
         let ProposeRequest { command, forwarded, token, is_from_server, attribution } = request;
-        let (command, token) = match command {
-            Some(command @ (Command::Register(_) | Command::Deregister { .. })) => (command, Some(token)),
+        let (command, is_checked) = match command {
+            Some(command @ (Command::Register(_) | Command::Deregister { .. })) => (command, true),
             // A server has checked the right to each of these coordinates when it received them.
-            Some(command @ Command::Coordinates(_)) => (command, Some(token).filter(|_| !is_from_server)),
-            Some(command @ Command::Zone(ZoneWrite::RequestMark)) if is_from_server => (command, None),
+            Some(command @ Command::Coordinates(_)) => (command, !is_from_server),
+            Some(command @ Command::Zone(ZoneWrite::RequestMark)) if is_from_server => (command, false),
             _ => {
                 let text = "Propose: only registrations and coordinates are accepted";
                 return Box::pin(std::future::ready(Err(Failure::Other(text.into()))));
@@ -70,7 +70,8 @@ impl rpc::Handler for RpcHandler {
         };
         let sender = if forwarded { Sender::Server } else { Sender::ClientAgent };
         Box::pin(async move {
-            Ok(self.server.propose_attributed(sender, command, token.as_ref(), attribution).await?)
+            let rights = if is_checked { Rights::OfToken(&token) } else { Rights::Unchecked };
+            Ok(self.server.propose_via_leader(sender, command, rights, attribution).await?)
         })
     }
 

@@ -14,9 +14,9 @@ use uuid::Uuid;
 
 use super::rows::INDEX_MAX;
 use crate::{
-    Access, AnyRecord, Catalog, Changes, Check, Command, Indexes, Key, Mismatch, Node, NodeEntry, Query,
-    RELEASED_VERSION, RecordKey, Service, Status, Table, Target, Text, Topic, command::write::Write,
-    fold_key, msgpack, table::replicated,
+    Access, AnyRecord, Catalog, Changes, Check, Command, Indexes, Key, Mismatch, Node, NodeEntry,
+    OWN_ENCODINGS_VERSION, Query, RecordKey, Service, Status, Table, Target, Text, Topic,
+    command::write::Write, fold_key, msgpack, table::replicated,
 };
 
 /// Identifies a row of a replica. Rows must be passed to [`Catalog::merge`] in the order of their keys.
@@ -208,7 +208,7 @@ impl RowKey {
 
     /// Returns the version that a follower needs to read this row.
     pub fn version(&self) -> u32 {
-        self.record().map_or(0, |key| key.table().version).max(RELEASED_VERSION)
+        self.record().map_or(0, |key| key.table().version).max(OWN_ENCODINGS_VERSION)
     }
 }
 

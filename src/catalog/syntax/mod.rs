@@ -6,12 +6,10 @@ mod duration;
 mod flag;
 pub mod hcl;
 pub mod json;
-mod json_value;
 mod lists;
 mod tree;
 
 pub use duration::{DurationText, format_duration, parse_duration};
 pub use flag::parse_flag;
-pub use json_value::Json;
 pub use lists::{error_list, first_names};
 pub use tree::{Diagnostic, Kind, Member, SourceLocation, Value};

@@ -112,7 +112,7 @@ macro_rules! tables {
 }
 
 // Each line has the variant of `Table`, the type of the records, and their field in `Catalog`. The name of the variant
-// is stored. `serde(skip)` marks the tables that have rows and commands of their own, see `released`.
+// is stored. `serde(skip)` marks the tables that have rows and commands of their own, see `own_encodings`.
 tables! {
     #[serde(skip)] Coordinates(crate::NodeCoordinate) in coordinates,
     #[serde(skip)] Queries(crate::Query) in queries,

@@ -7,7 +7,7 @@ mod export;
 mod list;
 #[cfg(test)]
 pub(super) mod note;
-mod released;
+mod own_encodings;
 mod restore;
 mod rights;
 
@@ -23,7 +23,7 @@ use crate::{
 pub use export::Export;
 pub use list::{AnyRecord, RecordKey, TABLES, Table};
 use list::{Listed, with_type};
-pub use released::{ACLS, RELEASED_VERSION};
+pub use own_encodings::{ACLS, OWN_ENCODINGS_VERSION};
 pub(super) use restore::OnRestore;
 pub(super) use rights::Reader;
 

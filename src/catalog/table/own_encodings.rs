@@ -6,8 +6,8 @@
 use super::{AnyRecord, Export, RecordKey, Table};
 use crate::{AclExport, AclId, AclRow, AclWrite, Command, Indexes, ReplicaRow, Row, RowKey, Topic};
 
-/// The last version whose tables have encodings of their own. Every follower understands it.
-pub const RELEASED_VERSION: u32 = 4;
+/// The last version whose tables have encodings of their own.
+pub const OWN_ENCODINGS_VERSION: u32 = 4;
 /// Name of the tables for access control.
 pub const ACLS: &str = "ACLs";
 

@@ -29,7 +29,7 @@ fn declaration_has_no_defaults() {
 #[test]
 fn new_tables_have_a_new_version_and_a_name_that_fits_into_a_url() {
     for table in TABLES.iter().filter(|table| Indexes::default().field(table.table).is_none()) {
-        assert!(table.version > RELEASED_VERSION, "older agents cannot read {}", table.id);
+        assert!(table.version > OWN_ENCODINGS_VERSION, "older agents cannot read {}", table.id);
         assert!(table.name != ACLS && table.name.bytes().all(|byte| byte.is_ascii_alphanumeric()));
     }
 }

@@ -79,6 +79,9 @@ pub struct Changes<'a> {
     failures: u32,
 }
 
+const ONLY_AGENTS: &str =
+    "Only agents run status watches; add it to `watches` in the configuration of the servers";
+
 pub async fn watch(mut client: Client, mut arguments: Watch) -> Outcome {
     if arguments.test {
         return send_test(&client, &arguments).await;
@@ -86,9 +89,7 @@ pub async fn watch(mut client: Client, mut arguments: Watch) -> Outcome {
     arguments.tag.extend(service_name::resolve(&mut client, &mut arguments.service).await);
     let target = target(&arguments)?;
     if target.is_status() {
-        return Err(Failure::new(
-            "Only agents run status watches; add it to `watches` in the configuration of the servers",
-        ));
+        return Err(Failure::new(ONLY_AGENTS));
     }
     // Report a failed connection at once. After this, errors only cause retries.
     client.agent_info().await.context("Error querying Consul agent")?;
@@ -241,6 +242,7 @@ async fn read_value(client: &Client, target: &WatchTarget, index: u64) -> Result
             let response = client.ok(agent_service(id, index, WAIT)).await?;
             Ok((reformat(&response.text(), None), content_hash(&response)?))
         }
+        WatchTarget::Status { .. } => Err(ClientError::Failed(ONLY_AGENTS.into())),
     }
 }
 

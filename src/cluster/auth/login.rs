@@ -105,7 +105,7 @@ impl Login {
                 now,
                 ..bound
             };
-            let reply = server.propose_as_leader(Command::Acl(AclWrite::Login(token.into()))).await?;
+            let reply = server.propose_unchecked(Command::Acl(AclWrite::Login(token.into())), None).await?;
             reply.map_err(LoginError::Refused)?;
             catalog().token(accessor).cloned().ok_or_else(|| refused(AclRefusal::NotFound))
         })

@@ -10,7 +10,7 @@ use lictor_io::{
     supervisor::{Job, Supervisor},
     task::spawn,
 };
-use lictor_raft::{Leadership, ProposeError, Raft, ServerId};
+use lictor_raft::{Leadership, ProposeError, Proposer, Raft, ServerId};
 
 /// One leadership of this server. Its commands are written in this term only, and never forwarded. A deposed leader
 /// therefore cannot end a session that was renewed at the new leader.
@@ -106,7 +106,7 @@ impl Term {
     pub async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
         let kind = discriminant(&command);
         let expected = self.events.as_ref().map(|events| events.expect(&self.raft.catalog(), &command, None));
-        let result = self.raft.propose_in(self.number, command).await;
+        let result = self.raft.propose(command, Proposer::Leader { term: self.number }).await;
         if let Some(expected) = expected {
             expected.finish(result.as_ref());
         }

@@ -25,7 +25,7 @@ use lictor_catalog::{
     Service, Session, SessionWrite, Status, Subscribe, Table, Target, TokenWrite, Topic, WakeReason,
 };
 use lictor_gossip::{self as gossip, Members};
-use lictor_raft::{self as raft, Raft};
+use lictor_raft::{self as raft, Proposer, Raft};
 
 #[test]
 fn new_server_is_registered_once() {
@@ -132,7 +132,10 @@ async fn leader_restores_its_removed_node() {
     is_ready.await.unwrap();
     let index = raft.catalog().index();
 
-    raft.propose(Command::Deregister { node: "oak".into(), target: Target::Node }).await.unwrap().unwrap();
+    raft.propose(Command::Deregister { node: "oak".into(), target: Target::Node }, Proposer::Agent)
+        .await
+        .unwrap()
+        .unwrap();
     let repaired =
         wait_until(&raft, Topic::Service("consul".into()), |catalog| catalog.service("consul").is_some());
     repaired.await.expect("the node is restored");
@@ -197,7 +200,10 @@ async fn restore_replaces_the_whole_catalog() {
     let term = Term::current(&raft).unwrap();
     let leader_task = tokio::spawn(member_sync().run(term.clone(), known, ready, shutdown.clone()));
     is_ready.await.unwrap();
-    raft.propose(Command::Restore(Restore::Begin { id: uuid::Uuid::nil() })).await.unwrap().unwrap();
+    raft.propose(Command::Restore(Restore::Begin { id: uuid::Uuid::nil() }), Proposer::Agent)
+        .await
+        .unwrap()
+        .unwrap();
     assert!(raft.catalog().restoring().is_some());
     give_up(&term).await;
     assert!(raft.catalog().restoring().is_none());
@@ -283,7 +289,7 @@ async fn sessions_of_a_restored_catalog_expire() {
     let shutdown = CancellationToken::new();
     let (raft, raft_task) = start_raft(&shutdown).await;
     for command in [registered("ash"), session(1, 0)] {
-        raft.propose(command).await.unwrap().unwrap();
+        raft.propose(command, Proposer::Agent).await.unwrap().unwrap();
     }
     assert_eq!(raft.catalog().table_index(Table::Sessions), archive.table_index(Table::Sessions));
     let expiry = ExpiryTask::default();

@@ -224,7 +224,7 @@ impl Registrations {
                     // Servers with almost full disks still accept changes of health.
                     if servers_reachable && let Some(checks) = write.only_checks(entry) {
                         let _retried_later =
-                            self.cluster.propose_attributed(checks, &write.token.secret, attribution).await;
+                            self.cluster.propose(checks, &write.token.secret, attribution).await;
                     }
                 }
             }
@@ -251,7 +251,7 @@ impl Registrations {
     async fn settle(&self, sync: &mut SyncState) -> bool {
         let command = anti_entropy::register(&self.node(), true, None, Vec::new());
         let token = WriteToken::own(self.cluster.tokens());
-        match self.cluster.propose_attributed(command, &token.secret, &Attribution::default()).await {
+        match self.cluster.propose(command, &token.secret, &Attribution::default()).await {
             // If the token may not write the node, the next regular comparison corrects a late write.
             Err(error) if !error.is_forbidden() => sync.error = error.to_string(),
             _ => sync.has_unconfirmed_write = false,
@@ -296,12 +296,10 @@ impl Registrations {
 
     /// Sends a command with its token. If that is refused, the other token may have the right.
     async fn write(&self, write: &Write, attribution: &Attribution) -> Result<Reply, WriteError> {
-        let reply =
-            self.cluster.propose_attributed(write.command.clone(), &write.token.secret, attribution).await;
+        let reply = self.cluster.propose(write.command.clone(), &write.token.secret, attribution).await;
         match (&reply, &write.other_token) {
             (Err(error), Some(other)) if error.is_forbidden() => {
-                match self.cluster.propose_attributed(write.command.clone(), &other.secret, attribution).await
-                {
+                match self.cluster.propose(write.command.clone(), &other.secret, attribution).await {
                     // The operator should correct the first token.
                     Err(error) if error.is_forbidden() => reply,
                     other_reply => other_reply,

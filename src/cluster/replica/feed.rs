@@ -30,7 +30,7 @@ use super::{
     transfers::Transfers,
 };
 use lictor_catalog::{
-    COMMAND_VERSION, Catalog, Digester, Indexes, RELEASED_VERSION, ReadScope, RowKey, Text, Topic,
+    COMMAND_VERSION, Catalog, Digester, Indexes, OWN_ENCODINGS_VERSION, ReadScope, RowKey, Text, Topic,
 };
 use lictor_io::{
     health_timers::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL as REPORT_INTERVAL},
@@ -241,7 +241,7 @@ impl Feed {
             is_report_due: true,
             digest_due: Instant::now(),
             compares_digests: request.compares_digests,
-            version: request.version.clamp(RELEASED_VERSION, COMMAND_VERSION),
+            version: request.version.clamp(OWN_ENCODINGS_VERSION, COMMAND_VERSION),
             was_current: false,
             reported,
             sent_datacenters: None,
@@ -401,7 +401,7 @@ impl Feed {
         if needs_digest {
             let mut digester = self.0.digester.clone().lock_owned().await;
             let of_version = move |version| (version, digester.digest_for(&catalog, version));
-            let digests = move || (RELEASED_VERSION..=COMMAND_VERSION).map(of_version).collect();
+            let digests = move || (OWN_ENCODINGS_VERSION..=COMMAND_VERSION).map(of_version).collect();
             batch.digests = Some(spawn_blocking(digests).await.map_err(|error| error.to_string())?);
         }
         Ok(Arc::new(batch))
@@ -646,13 +646,13 @@ fn pack_by_version(
     };
     let mut newer: BTreeMap<u32, Vec<RowKey>> = BTreeMap::new();
     let mut oldest = keys.filter_map(|key| match key.version() {
-        RELEASED_VERSION => Some(key),
+        OWN_ENCODINGS_VERSION => Some(key),
         version => {
             newer.entry(version).or_default().push(key);
             None
         }
     });
-    let mut parts: Vec<_> = pack(RELEASED_VERSION, &mut oldest)?.collect();
+    let mut parts: Vec<_> = pack(OWN_ENCODINGS_VERSION, &mut oldest)?.collect();
     for (version, keys) in newer {
         parts.extend(pack(version, &mut keys.into_iter())?);
     }

@@ -20,7 +20,7 @@ use lictor_catalog::{
     Node, Policy, Query, QueryWrite, ReadScope, Register, ReplicaRow, Restore, RowKey, Secret, Service,
     Subscribe, Target, TokenWrite, acl::DefaultPolicy,
 };
-use lictor_raft::{NoPeers, Raft, Settings};
+use lictor_raft::{NoPeers, Proposer, Raft, Settings};
 use lictor_rpc::{ReplicaPart, ReplicaRequest, pack_rows, unpack_rows};
 
 const DATACENTER: Uuid = Uuid::from_u128(7);
@@ -39,7 +39,7 @@ impl Server {
         let settings = Settings::in_memory(([127, 0, 0, 1], 8300), 64 << 20);
         let (raft, task) = Raft::open(settings, Arc::new(NoPeers), stop.clone()).await.unwrap();
         raft.lead().await.unwrap();
-        raft.propose(Command::SetDatacenterId(DATACENTER)).await.unwrap().unwrap();
+        raft.propose(Command::SetDatacenterId(DATACENTER), Proposer::Agent).await.unwrap().unwrap();
         let feed = Feed::new(Arc::new(raft.clone()), Arc::default());
         let feeding = tokio::spawn(feed.clone().run(stop.clone()));
         Server { raft, feed, stop, tasks: [task, feeding] }
@@ -136,7 +136,7 @@ async fn follower_that_changes_its_server_has_the_same_data() {
         let (raft, commands) = (server.raft.clone(), commands.clone());
         tokio::spawn(async move {
             for command in commands {
-                let _rejected_or_not = raft.propose(command).await.unwrap();
+                let _rejected_or_not = raft.propose(command, Proposer::Agent).await.unwrap();
             }
         })
     });
@@ -180,7 +180,7 @@ async fn follower_that_reads_nothing_does_not_disturb_others() {
     let mut silent: Vec<_> =
         (0..32).map(|_| server.feed.serve(&ReplicaRequest::default()).unwrap()).collect();
     for number in 0..2_000 {
-        server.raft.propose(register(number, "passing")).await.unwrap().unwrap();
+        server.raft.propose(register(number, "passing"), Proposer::Agent).await.unwrap().unwrap();
     }
     for silent in &mut silent {
         let _first = silent.next().await.unwrap();
@@ -199,7 +199,7 @@ async fn follower_that_reads_nothing_does_not_disturb_others() {
 #[tokio::test(start_paused = true)]
 async fn later_followers_receive_the_current_catalog_at_once() {
     let server = Server::start().await;
-    let write = async |command| drop(server.raft.propose(command).await.unwrap());
+    let write = async |command| drop(server.raft.propose(command, Proposer::Agent).await.unwrap());
     for number in 0..100 {
         write(register(number, "passing")).await;
     }
@@ -225,7 +225,7 @@ async fn create_token(raft: &Raft, number: u128, rules: &str) -> Secret {
     let policies = vec![Link::Id(id)];
     let token = TokenWrite { accessor: id, secret: secret.clone(), policies, ..TokenWrite::default() };
     for write in [AclWrite::CreatePolicy(Box::new(policy)), AclWrite::CreateToken(Box::new(token))] {
-        raft.propose(Command::Acl(write)).await.unwrap().unwrap();
+        raft.propose(Command::Acl(write), Proposer::Agent).await.unwrap().unwrap();
     }
     secret
 }
@@ -259,7 +259,7 @@ async fn follower_receives_only_what_its_token_may_read() {
         let mut parts = part.feed.serve(&follower.request()).unwrap();
         let mut last = 0;
         for _ in 0..random.u8(1..60) {
-            let reply = server.raft.propose(random_command(&mut random)).await.unwrap();
+            let reply = server.raft.propose(random_command(&mut random), Proposer::Agent).await.unwrap();
             last = reply.ok().filter(|applied| applied.changed).map_or(last, |applied| applied.index);
         }
         // The part is updated by another thread, so it may pass `last`.
@@ -305,12 +305,17 @@ async fn follower_receives_only_prepared_queries_that_its_token_may_read() {
     let authorization = authorize(&mut authorizers, &server.raft.catalog(), &secret);
     let create = async |id: u128, name: &str| {
         let query = Query { id: Uuid::from_u128(id), name: name.into(), ..Query::default() };
-        server.raft.propose(Command::Query(QueryWrite::Create(query.into()))).await.unwrap().unwrap();
+        server
+            .raft
+            .propose(Command::Query(QueryWrite::Create(query.into())), Proposer::Agent)
+            .await
+            .unwrap()
+            .unwrap();
     };
     let names = |catalog: &Catalog| catalog.queries().map(|query| query.name.clone()).collect::<Vec<_>>();
     create(1, "hidden").await;
     create(2, "shown").await;
-    server.raft.propose(register(1, "critical")).await.unwrap().unwrap();
+    server.raft.propose(register(1, "critical"), Proposer::Agent).await.unwrap().unwrap();
 
     let part = catalogs.for_replica(&authorization).unwrap();
     part.catalog().await;
@@ -341,7 +346,7 @@ async fn changes_of_outputs_are_sent_once_a_second() {
         register.checks[0].output = output.to_string().into();
         Command::Register(register)
     };
-    server.raft.propose(failing(0)).await.unwrap().unwrap();
+    server.raft.propose(failing(0), Proposer::Agent).await.unwrap().unwrap();
     let mut parts = server.feed.serve(&ReplicaRequest::default()).unwrap();
     let count = tokio::spawn(async move {
         let (mut follower, mut ends) = (Follower::default(), 0);
@@ -352,7 +357,7 @@ async fn changes_of_outputs_are_sent_once_a_second() {
         (ends, follower)
     });
     for output in 1..=300 {
-        server.raft.propose(failing(output)).await.unwrap().unwrap();
+        server.raft.propose(failing(output), Proposer::Agent).await.unwrap().unwrap();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let catalog = server.raft.catalog();

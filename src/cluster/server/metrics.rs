@@ -3,7 +3,7 @@
 use std::{sync::Mutex, time::Duration};
 
 use crate::pki::CertificateInfo;
-use lictor_catalog::{Catalog, Command, ListRange, RELEASED_VERSION, Status, TABLES, View};
+use lictor_catalog::{Catalog, Command, ListRange, OWN_ENCODINGS_VERSION, Status, TABLES, View};
 use lictor_io::{
     mutex::lock,
     telemetry::{Metric, ReadSummary, Summary},
@@ -129,7 +129,7 @@ impl RowCounts {
             metrics.push(Metric::gauge("lictor.catalog.checks", help, count as f64).with("status", status));
         }
         for (table, count) in
-            TABLES.iter().zip(self.records).filter(|(table, _)| table.version > RELEASED_VERSION)
+            TABLES.iter().zip(self.records).filter(|(table, _)| table.version > OWN_ENCODINGS_VERSION)
         {
             let metric =
                 Metric::gauge("lictor.catalog.records", "Records in the catalog, by table.", count as f64);

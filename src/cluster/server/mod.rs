@@ -40,7 +40,7 @@ mod status;
 mod survey;
 mod survey_task;
 mod transport;
-mod writes;
+pub(crate) mod writes;
 
 use std::{
     collections::BTreeSet,

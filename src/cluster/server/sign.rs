@@ -183,7 +183,7 @@ impl Server {
             if next == stored {
                 return Ok((next, text));
             }
-            let reply = self.propose_as_leader(next.clone().command()).await?;
+            let reply = self.propose_unchecked(next.clone().command(), None).await?;
             if reply.map_err(|refusal| Failure::Other(refusal.to_string()))?.answer == Answer::Done {
                 return Ok((next, text));
             }

@@ -12,9 +12,11 @@ use crate::{
     tokens::resolver::TokenScope,
     write_error::WriteError,
 };
-use lictor_catalog::{Authorization, Command, Denied, Refusal, Reply, Secret, Subscribe, fold_key};
+use lictor_catalog::{
+    Authorization, Command, Denied, HostIdentity, Refusal, Reply, Secret, Subscribe, fold_key,
+};
 use lictor_io::task::{LongWork, spawn};
-use lictor_raft::ProposeError;
+use lictor_raft::{ProposeError, Proposer};
 use lictor_rpc::{Actor, Attribution, CallError};
 
 /// Maximum number of attempts to write a command. An attempt fails if another write changes the needed rights after
@@ -25,32 +27,33 @@ const COST_CHECK_WAIT: Duration = Duration::from_secs(10);
 
 static COST_CHECKS: LongWork = LongWork::new();
 
-impl Server {
-    /// Writes a command that another agent has sent, or one of this agent. The leader executes it. Without a token, no
-    /// rights are checked.
-    pub fn propose_for<'a>(
-        &'a self,
-        sender: Sender,
-        command: Command,
-        token: Option<&'a Secret>,
-    ) -> BoxFuture<'a, Result<Reply, WriteError>> {
-        self.propose_attributed(sender, command, token, Attribution::default())
-    }
+/// The rights with which the leader writes a command of an agent.
+#[derive(Clone, Copy)]
+pub enum Rights<'a> {
+    OfToken(&'a Secret),
+    /// A server has made the command, or has checked the rights for its parts.
+    Unchecked,
+}
 
-    /// Works like [`Server::propose_for`]. If the command is forwarded, the leader also gets `attribution`.
-    pub fn propose_attributed<'a>(
+impl Server {
+    /// Lets the leader write a command that another agent has sent, or one of this agent. If the command is forwarded, the
+    /// leader also gets `attribution`.
+    pub fn propose_via_leader<'a>(
         &'a self,
         sender: Sender,
         command: Command,
-        token: Option<&'a Secret>,
+        rights: Rights<'a>,
         attribution: Attribution,
     ) -> BoxFuture<'a, Result<Reply, WriteError>> {
         Box::pin(async move {
             let rules =
                 Rules { consistency: Consistency::Leader, sender, repeat: repeat(&command), waits: false };
-            let sent = token.cloned().unwrap_or_default();
+            let sent = match rights {
+                Rights::OfToken(token) => token.clone(),
+                Rights::Unchecked => Secret::default(),
+            };
             let attempt = async |place| match place {
-                Place::Here => match self.propose_with(command.clone(), token).await {
+                Place::Here => match self.write_for_agent(command.clone(), rights).await {
                     Err(WriteError::Raft(ProposeError::NoLeader)) => Err(CallError::NoLeader),
                     Err(WriteError::Raft(error @ ProposeError::Unknown))
                         if rules.repeat == Repeat::Always =>
@@ -59,14 +62,10 @@ impl Server {
                     }
                     result => Ok(result),
                 },
-                Place::Leader { address, .. } => Ok(Ok(self
-                    .rpc
-                    .at(address)
-                    .propose_attributed(&command, &sent, attribution.clone())
-                    .await?)),
-                Place::AnyServer => {
-                    Ok(Ok(self.rpc.propose_attributed(&command, &sent, attribution.clone()).await?))
+                Place::Leader { address, .. } => {
+                    Ok(Ok(self.rpc.at(address).propose(&command, &sent, attribution.clone()).await?))
                 }
+                Place::AnyServer => Ok(Ok(self.rpc.propose(&command, &sent, attribution.clone()).await?)),
             };
             match self.router.handle(rules, attempt).await {
                 Err(CallError::NoLeader) => Err(ProposeError::NoLeader.into()),
@@ -75,64 +74,40 @@ impl Server {
         })
     }
 
-    async fn propose_with(&self, command: Command, token: Option<&Secret>) -> Result<Reply, WriteError> {
-        let authorization = match token {
-            Some(token) => self.tokens.authorize(token, TokenScope::Catalog).await?,
-            None => None,
+    async fn write_for_agent(&self, command: Command, rights: Rights<'_>) -> Result<Reply, WriteError> {
+        let authorization = match rights {
+            Rights::OfToken(token) => self.tokens.authorize(token, TokenScope::Catalog).await?,
+            Rights::Unchecked => None,
         };
-        match authorization {
-            Some(authorization) => {
-                let host = authorization.token().host.as_ref();
-                let is_agent = host.is_some_and(|host| host.datacenter == self.identity.datacenter);
-                let node = host.filter(|_| is_agent).map(|host| fold_key(&host.node));
-                let missing_node = node.filter(|node| self.raft.catalog().node(node).is_none());
-                let reply = self.propose_checked(command, &authorization, is_agent, None).await?;
-                // An agent that registers its node again cannot add `serfHealth` itself.
-                if let Some(node) = missing_node {
-                    self.duties.member_sync.recheck(node);
-                }
-                Ok(reply)
-            }
-            None => self.propose_as_leader(command).await,
+        let Some(authorization) = authorization else { return self.propose_unchecked(command, None).await };
+        let node = self.local_host(&authorization).map(|host| fold_key(&host.node));
+        let missing_node = node.filter(|node| self.raft.catalog().node(node).is_none());
+        let reply = self.propose_checked(command, &authorization, None).await?;
+        // An agent that registers its node again cannot add `serfHealth` itself.
+        if let Some(node) = missing_node {
+            self.duties.member_sync.recheck(node);
         }
+        Ok(reply)
     }
 
-    /// Writes a command if this server leads and the caller has the rights for it. If the caller lacks a right for an
-    /// operation of a transaction, the result is [`Refusal::Txn`].
+    /// Returns the host of this datacenter to which a token belongs.
+    fn local_host<'a>(&self, authorization: &'a Authorization) -> Option<&'a HostIdentity> {
+        authorization.token().host.as_deref().filter(|host| host.datacenter == self.identity.datacenter)
+    }
+
+    /// Writes a command if this server leads and the caller has the rights for it. `actor` is the client that the events of
+    /// the command name. It is `None` if an agent sends the command for itself.
     ///
     /// # Errors
-    /// If the caller lacks a right, or if the write fails.
-    pub fn propose_permitted<'a>(
+    /// If the caller lacks a right, or if the write fails. A transaction is rejected with [`Refusal::Txn`] instead.
+    pub fn propose_checked<'a>(
         &'a self,
         command: Command,
         authorization: &'a Authorization,
-    ) -> BoxFuture<'a, Result<Reply, WriteError>> {
-        self.propose_checked(command, authorization, false, None)
-    }
-
-    /// Works like [`Server::propose_permitted`], and names the client in the events of the command. `authorization` is `None`
-    /// without access control.
-    pub fn propose_for_client<'a>(
-        &'a self,
-        command: Command,
-        authorization: Option<&'a Authorization>,
-        actor: &'a Actor,
-    ) -> BoxFuture<'a, Result<Reply, WriteError>> {
-        match authorization {
-            Some(authorization) => self.propose_checked(command, authorization, false, Some(actor)),
-            None => self.propose_unchecked(command, Some(actor)),
-        }
-    }
-
-    /// `is_agent` says whether an agent of this datacenter sends the command with the token of its host.
-    fn propose_checked<'a>(
-        &'a self,
-        command: Command,
-        authorization: &'a Authorization,
-        is_agent: bool,
         actor: Option<&'a Actor>,
     ) -> BoxFuture<'a, Result<Reply, WriteError>> {
         Box::pin(async move {
+            let is_agent = actor.is_none() && self.local_host(authorization).is_some();
             for _ in 0..CHECKS_MAX {
                 let needs = self.raft.catalog().needs(&command);
                 if let Command::Txn(_) = command {
@@ -160,12 +135,8 @@ impl Server {
         })
     }
 
-    /// Writes a command to the catalog if this server leads. Rights are not checked.
-    pub fn propose_as_leader(&self, command: Command) -> BoxFuture<'_, Result<Reply, WriteError>> {
-        self.propose_unchecked(command, None)
-    }
-
-    fn propose_unchecked<'a>(
+    /// Writes a command if this server leads. Rights are not checked. `actor` is the client that its events name.
+    pub fn propose_unchecked<'a>(
         &'a self,
         mut command: Command,
         actor: Option<&'a Actor>,
@@ -174,11 +145,12 @@ impl Server {
             let (summary, start) = (self.write_durations.of(&command), now());
             let _turn = self.external_checks.keep_results(&mut command).await?;
             let reply = match command.has_shared_cost() {
-                true => self.propose_in_turn(command).await?,
+                true => self.write_in_turn(command).await?,
                 false => match self.check_cost(&command) {
                     Ok(()) => {
                         let expected = self.write_events().expect(&self.raft.catalog(), &command, actor);
-                        let result = self.raft.propose_by(actor, command).await;
+                        let proposer = actor.map_or(Proposer::Agent, Proposer::Client);
+                        let result = self.raft.propose(command, proposer).await;
                         expected.finish(result.as_ref());
                         result?
                     }
@@ -194,7 +166,7 @@ impl Server {
 
     /// Checks the cost of a command, and writes it. Such commands take turns, because two cheap ones can be expensive
     /// together. Other writes therefore wait for one of them at most.
-    async fn propose_in_turn(&self, command: Command) -> Result<Reply, ProposeError> {
+    async fn write_in_turn(&self, command: Command) -> Result<Reply, ProposeError> {
         let turn = timeout(COST_CHECK_WAIT, self.cost_check.clone().lock_owned()).await;
         let turn = turn.map_err(|_| ProposeError::Overloaded)?;
         if let Err(refusal) = COST_CHECKS.run(|| self.check_cost(&command)).await {
@@ -204,7 +176,7 @@ impl Server {
         let raft = self.raft.clone();
         let write = spawn(async move {
             let _turn = turn;
-            raft.propose(command).await
+            raft.propose(command, Proposer::Agent).await
         });
         write.await.unwrap_or(Err(ProposeError::Unknown))
     }
@@ -223,8 +195,14 @@ impl Server {
         loop {
             self.coordinates.collect().await;
             for batch in self.coordinates.batches(&self.raft.catalog()) {
-                if let Err(error) = self.propose_for(Sender::Client, Command::Coordinates(batch), None).await
-                {
+                let command = Command::Coordinates(batch);
+                let write = self.propose_via_leader(
+                    Sender::Client,
+                    command,
+                    Rights::Unchecked,
+                    Attribution::default(),
+                );
+                if let Err(error) = write.await {
                     tracing::debug!(%error, "failed to write network coordinates");
                 }
             }

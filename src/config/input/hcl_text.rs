@@ -44,7 +44,23 @@ fn render_value(kind: &Kind, indent: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lictor_catalog::syntax::{Json, hcl};
+    use lictor_catalog::syntax::hcl;
+
+    fn without_locations(value: Value) -> Value {
+        let kind = match value.kind {
+            Kind::List(values) => Kind::List(values.into_iter().map(without_locations).collect()),
+            Kind::Object(members) => {
+                let strip = |member: Member| Member {
+                    key: member.key,
+                    location: Default::default(),
+                    value: without_locations(member.value),
+                };
+                Kind::Object(members.into_iter().map(strip).collect())
+            }
+            other => other,
+        };
+        Value { kind, location: Default::default() }
+    }
 
     #[test]
     fn rendered_text_has_the_same_values() {
@@ -56,7 +72,7 @@ mod tests {
             let tree = parse(text);
             let Kind::Object(members) = &tree.kind else { panic!("{text}") };
             let rendered = render(members);
-            assert_eq!(Json::from(parse(&rendered)), Json::from(tree), "{rendered}");
+            assert_eq!(without_locations(parse(&rendered)), without_locations(tree), "{rendered}");
         }
     }
 }

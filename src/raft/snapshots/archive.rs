@@ -14,7 +14,7 @@ use super::{
 };
 use crate::peer::{ServerId, VersionedPeer};
 use lictor_catalog::{
-    ACLS, Blob, Catalog, NodeRow, RELEASED_VERSION, Row, ServiceRow, TABLES, msgpack::bytes_of,
+    ACLS, Blob, Catalog, NodeRow, OWN_ENCODINGS_VERSION, Row, ServiceRow, TABLES, msgpack::bytes_of,
 };
 
 /// Position in the Raft log at which an archive was taken.
@@ -218,7 +218,9 @@ fn datacenter_of(catalog: &Catalog) -> Option<String> {
 /// Returns the tables in the summary of an archive with this version.
 fn empty_tables(version: u32) -> Vec<ArchiveTable> {
     let mut names = vec!["Nodes", "Services", "Checks", "KVS", "Tombstones", "Sessions", "LockDelays"];
-    names.extend(TABLES.iter().filter(|it| it.version <= version.max(RELEASED_VERSION)).map(|it| it.name));
+    names.extend(
+        TABLES.iter().filter(|it| it.version <= version.max(OWN_ENCODINGS_VERSION)).map(|it| it.name),
+    );
     names.dedup();
     names.into_iter().chain(["Indexes"]).map(|name| ArchiveTable { name, rows: 0, bytes: 0 }).collect()
 }

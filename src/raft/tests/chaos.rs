@@ -254,7 +254,7 @@ impl Clients {
         };
         let write = KvWrite { verb, key: key.into(), value: value.as_str().into(), flags: 0 };
         let from = self.now();
-        let result = server.propose(Command::Kv(write)).await;
+        let result = server.propose(Command::Kv(write), Proposer::Agent).await;
         let until = self.now();
         let event = match (result, operation) {
             (Ok(reply), Operation::Swap { from: old, to, .. }) => {

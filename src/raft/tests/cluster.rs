@@ -230,7 +230,7 @@ impl Cluster {
         let start = Instant::now();
         loop {
             let leader = self.leader().await;
-            if self.servers[&leader].propose(register(node, port)).await.is_ok() {
+            if self.servers[&leader].propose(register(node, port), Proposer::Agent).await.is_ok() {
                 return start.elapsed();
             }
         }

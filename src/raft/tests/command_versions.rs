@@ -19,7 +19,10 @@ async fn cluster_with(versions: [Option<u32>; 3]) -> Cluster {
 
 /// Returns the result of a command of version 4.
 async fn write_acls(cluster: &Cluster) -> Result<(), ProposeError> {
-    cluster.servers[&cluster.leader().await].propose(Command::Acl(AclWrite::prepare(1))).await.map(drop)
+    cluster.servers[&cluster.leader().await]
+        .propose(Command::Acl(AclWrite::prepare(1)), Proposer::Agent)
+        .await
+        .map(drop)
 }
 
 #[tokio::test(start_paused = true)]
@@ -80,8 +83,12 @@ async fn named_ports_are_removed_only_for_a_server_that_is_known_to_be_older() {
         let ports = vec![NamedPort { name: "http".into(), port: 80, default: true }].into();
         let service = Some(Service { name: "web".into(), port: 80, ports, ..Service::default() });
         let node = Node { name: "ash".into(), ..Node::default() };
-        let written =
-            leader.propose(Command::Register(Register { node, service, ..Register::default() }.into())).await;
+        let written = leader
+            .propose(
+                Command::Register(Register { node, service, ..Register::default() }.into()),
+                Proposer::Agent,
+            )
+            .await;
         let stored = written.map(|_| {
             let service = leader.catalog().node("ash").unwrap().instance("web").unwrap().service.clone();
             (service.port, service.ports.len())

@@ -91,7 +91,10 @@ async fn restarted_server_has_the_same_catalog() {
     let folder = TempDir::new().unwrap();
     let raft = lead(settings(folder.path())).await;
     for turn in 0..50 {
-        raft.propose(register_with_check(&format!("node-{}", turn % 7), turn)).await.unwrap().unwrap();
+        raft.propose(register_with_check(&format!("node-{}", turn % 7), turn), Proposer::Agent)
+            .await
+            .unwrap()
+            .unwrap();
     }
     let before = rows_as_text(&raft.catalog());
     let term = raft.consensus.metrics().borrow().current_term;
@@ -105,7 +108,7 @@ async fn restarted_server_has_the_same_catalog() {
     assert_eq!(rows_as_text(&raft.catalog()), before);
     let metrics = raft.consensus.metrics().borrow().clone();
     assert!(metrics.current_term > term, "the restarted leader is elected in a new term");
-    let write = |term| raft.propose_in(term, register_with_check("node-1", 999));
+    let write = |term| raft.propose(register_with_check("node-1", 999), Proposer::Leader { term });
     assert_eq!(write(term).await, Err(ProposeError::NoLeader), "the command is of the former term");
     let reply = write(metrics.current_term).await.unwrap().unwrap();
     assert_eq!(reply.index, 51, "indexes continue after a restart");
@@ -179,7 +182,7 @@ async fn disk_usage_is_bounded() {
     for turn in 0..2_000 {
         let command = register_with_output(&format!("node-{}", turn % 3), 1_000 + turn);
         written += bytes_of(&command);
-        raft.propose(command).await.unwrap().unwrap();
+        raft.propose(command, Proposer::Agent).await.unwrap().unwrap();
         if turn % 100 == 0 {
             most = most.max(bytes_of_folder(folder.path()));
             // Writes do not wait for a snapshot, so on a busy disk the log would grow for as long as one takes.
@@ -234,7 +237,7 @@ async fn confirmed_writes_survive_a_power_cut() {
                     for turn in 0..200u16 {
                         let node = format!("node-{writer}-{}", random.u8(..5));
                         let port = round * 1_000 + turn;
-                        match raft.propose(register_with_check(&node, port)).await {
+                        match raft.propose(register_with_check(&node, port), Proposer::Agent).await {
                             Ok(reply) => done.push((node, reply.map(|_| port).unwrap())),
                             Err(_) => break,
                         }
@@ -284,17 +287,23 @@ async fn failed_sync_stops_all_writes() {
     let (disk, folder) = (Simulated::default(), TempDir::new().unwrap());
     let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
-    raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
+    raft.propose(register_with_check("ash", 80), Proposer::Agent).await.unwrap().unwrap();
     let image = disk.image();
     disk.refuse_syncs_after(0);
-    assert_eq!(raft.propose(register_with_check("birch", 80)).await, Err(ProposeError::Unknown));
+    assert_eq!(
+        raft.propose(register_with_check("birch", 80), Proposer::Agent).await,
+        Err(ProposeError::Unknown)
+    );
     let reason = raft.failed().await;
     assert!(
         reason.starts_with("the log cannot be written: ") && reason.contains("refuses to sync"),
         "{reason}"
     );
     let syncs = disk.syncs();
-    assert!(raft.propose(register_with_check("cedar", 80)).await.is_err(), "writes fail after a failed sync");
+    assert!(
+        raft.propose(register_with_check("cedar", 80), Proposer::Agent).await.is_err(),
+        "writes fail after a failed sync"
+    );
     assert_eq!(disk.syncs(), syncs);
     assert!(raft.catalog().node("ash").is_some(), "the catalog is still readable");
     raft.stop().await;
@@ -310,13 +319,16 @@ async fn slow_disk_delays_only_writes() {
     let (disk, folder) = (Simulated::default(), TempDir::new().unwrap());
     let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
-    raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
+    raft.propose(register_with_check("ash", 80), Proposer::Agent).await.unwrap().unwrap();
     disk.hold_syncs(true);
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..100 {
         let raft = raft.raft.clone();
         writers.spawn(async move {
-            raft.propose(register_with_check(&format!("n{writer}"), 80)).await.unwrap().unwrap()
+            raft.propose(register_with_check(&format!("n{writer}"), 80), Proposer::Agent)
+                .await
+                .unwrap()
+                .unwrap()
         });
     }
     tokio::task::yield_now().await;
@@ -338,17 +350,19 @@ async fn write_to_a_hanging_disk_times_out() {
     let (disk, folder) = (Simulated::default(), TempDir::new().unwrap());
     let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
-    raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
+    raft.propose(register_with_check("ash", 80), Proposer::Agent).await.unwrap().unwrap();
     disk.hold_syncs(true);
     tokio::time::pause();
-    let result =
-        tokio::time::timeout(Duration::from_secs(3_600), raft.propose(register_with_check("birch", 80)))
-            .await;
+    let result = tokio::time::timeout(
+        Duration::from_secs(3_600),
+        raft.propose(register_with_check("birch", 80), Proposer::Agent),
+    )
+    .await;
     tokio::time::resume();
     let is_visible = raft.catalog().node("birch").is_some();
     disk.hold_syncs(false);
     assert_eq!((result, is_visible), (Ok(Err(ProposeError::Late)), false));
-    raft.propose(register_with_check("cedar", 80)).await.unwrap().unwrap();
+    raft.propose(register_with_check("cedar", 80), Proposer::Agent).await.unwrap().unwrap();
     assert!(raft.catalog().node("birch").is_some(), "a write that timed out may still happen");
     raft.stop().await;
 }
@@ -360,11 +374,14 @@ async fn writes_are_rejected_while_the_disk_is_full() {
     let seen = free.clone();
     let raft = open_on(&disk, &folder, 1 << 20, move || seen.load(Ordering::Relaxed)).await.unwrap();
     raft.lead().await.unwrap();
-    raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
+    raft.propose(register_with_check("ash", 80), Proposer::Agent).await.unwrap().unwrap();
     let syncs = disk.syncs();
     free.store(999, Ordering::Relaxed);
     for _ in 0..3 {
-        assert_eq!(raft.propose(register_with_check("birch", 80)).await, Err(ProposeError::DiskFull));
+        assert_eq!(
+            raft.propose(register_with_check("birch", 80), Proposer::Agent).await,
+            Err(ProposeError::DiskFull)
+        );
     }
     assert_eq!(
         (raft.counters().refused(ProposeError::DiskFull).get(), disk.syncs()),
@@ -373,7 +390,7 @@ async fn writes_are_rejected_while_the_disk_is_full() {
     );
     assert!(raft.catalog().node("ash").is_some());
     free.store(1_000, Ordering::Relaxed);
-    raft.propose(register_with_check("birch", 80)).await.unwrap().unwrap();
+    raft.propose(register_with_check("birch", 80), Proposer::Agent).await.unwrap().unwrap();
     raft.stop().await;
 }
 
@@ -387,7 +404,7 @@ async fn confirmed_writes_survive_a_disk_that_becomes_full() {
     disk.leave_free(256 << 10);
     let mut acknowledged = Vec::new();
     for turn in 0.. {
-        match raft.propose(register_with_output(&format!("n{turn}"), 4_000)).await {
+        match raft.propose(register_with_output(&format!("n{turn}"), 4_000), Proposer::Agent).await {
             Ok(reply) => acknowledged.push((turn, reply.unwrap().index)),
             Err(error) => {
                 assert_eq!(error, ProposeError::Unknown);
@@ -410,7 +427,7 @@ async fn confirmed_writes_survive_a_disk_that_becomes_full() {
 async fn database_is_complete_after_an_orderly_stop() {
     let folder = TempDir::new().unwrap();
     let raft = lead(settings(folder.path())).await;
-    raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
+    raft.propose(register_with_check("ash", 80), Proposer::Agent).await.unwrap().unwrap();
     raft.stop().await;
     ["log.wal", "log.note"].iter().for_each(|name| fs::remove_file(folder.path().join(name)).unwrap());
     let raft = lead(settings(folder.path())).await;
@@ -427,7 +444,11 @@ async fn confirmed_writes_survive_a_power_cut_during_each_sync() {
         raft.lead().await.unwrap();
         disk.refuse_syncs_after(syncs);
         let mut confirmed = 0;
-        while raft.propose(register_with_output(&format!("n{confirmed}"), 50 << 10)).await.is_ok() {
+        while raft
+            .propose(register_with_output(&format!("n{confirmed}"), 50 << 10), Proposer::Agent)
+            .await
+            .is_ok()
+        {
             confirmed += 1;
         }
         let image = disk.cut_power(&mut fastrand::Rng::with_seed(syncs));
@@ -447,7 +468,7 @@ async fn election_does_not_write_to_the_database() {
     let raft = open_on(&disk, &folder, 1 << 30, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
     while disk.image()[1][wal::COMMAND_BYTES_MAX - 4096..][..4] == [0; 4] {
-        raft.propose(register("ash", 80)).await.unwrap().unwrap();
+        raft.propose(register("ash", 80), Proposer::Agent).await.unwrap().unwrap();
     }
     let disk = Simulated::from_image(disk.cut_power(&mut fastrand::Rng::with_seed(0)));
     raft.stop().await;
@@ -499,7 +520,10 @@ async fn server_continues_if_a_snapshot_cannot_be_written() {
     fs::remove_dir(&snapshots).unwrap();
     fs::write(&snapshots, "in the way").unwrap();
     for turn in 0..200 {
-        raft.propose(register_with_check(&format!("node-{}", turn % 9), turn)).await.unwrap().unwrap();
+        raft.propose(register_with_check(&format!("node-{}", turn % 9), turn), Proposer::Agent)
+            .await
+            .unwrap()
+            .unwrap();
     }
     assert!(raft.stats().log_bytes > 16 << 10, "the log is not truncated");
     fs::remove_file(&snapshots).unwrap();
@@ -509,7 +533,7 @@ async fn server_continues_if_a_snapshot_cannot_be_written() {
     while fs::read_dir(&snapshots).unwrap().count() == 0 {
         let command = register_with_check(&format!("node-{}", turn % 9), 1_000 + turn);
         written += bytes_of(&command);
-        raft.propose(command).await.unwrap().unwrap();
+        raft.propose(command, Proposer::Agent).await.unwrap().unwrap();
         turn += 1;
         assert!(written < most, "no new snapshot was attempted");
     }
@@ -592,7 +616,7 @@ async fn recovered_server_is_the_only_voter() {
     let folder = TempDir::new().unwrap();
     let raft = lead(settings(folder.path())).await;
     for port in 0..20 {
-        raft.propose(register("ash", port)).await.unwrap().unwrap();
+        raft.propose(register("ash", port), Proposer::Agent).await.unwrap().unwrap();
     }
     let lost = Peer { address: ([10, 0, 0, 9], 8300).into(), ..Peer::default() };
     raft.change_configuration(Change::AddLearner(9, lost)).await.unwrap();
@@ -612,6 +636,6 @@ async fn recovered_server_is_the_only_voter() {
     // The first row has the indexes.
     assert_eq!((voters, &rows_as_text(&raft.catalog())[1..]), (vec![id], &before[1..]));
     assert!(raft.catalog().index() > index + 1_000_000, "followers of the catalog notice the recovery");
-    raft.propose(register("ash", 99)).await.unwrap().unwrap();
+    raft.propose(register("ash", 99), Proposer::Agent).await.unwrap().unwrap();
     raft.stop().await;
 }

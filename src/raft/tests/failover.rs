@@ -43,11 +43,11 @@ async fn unreachable_leader_is_replaced_within_a_second() {
             cluster.servers.iter().find(|(number, server)| **number != old && server.is_leader())
         });
         let (_, new) = new.await;
-        new.propose(register("ash", 81)).await.unwrap().unwrap();
+        new.propose(register("ash", 81), Proposer::Agent).await.unwrap().unwrap();
         let pause = start.elapsed();
         assert!(pause < SECOND, "seed {seed}: no write was confirmed for {pause:?}");
         assert!(!cluster.servers[&old].may_read(), "seed {seed}: the old leader returns an old value");
-        assert!(cluster.servers[&old].propose(register("ash", 82)).await.is_err());
+        assert!(cluster.servers[&old].propose(register("ash", 82), Proposer::Agent).await.is_err());
         cluster.network.isolate(old, false);
         cluster.converge().await;
     }
@@ -68,7 +68,7 @@ async fn paused_leader_returns_no_old_value() {
         sleep(10 * SECOND).await;
         let (_, new) =
             cluster.servers.iter().find(|(number, server)| **number != old && server.is_leader()).unwrap();
-        new.propose(register("ash", 81)).await.unwrap().unwrap();
+        new.propose(register("ash", 81), Proposer::Agent).await.unwrap().unwrap();
         cluster.network.isolate(old, false);
         for _ in 0..1_000 {
             let catalog = raft.catalog();
@@ -179,7 +179,7 @@ async fn result_of_a_replaced_write_is_unknown() {
         let new = &cluster.servers[&(1 + old % 3)];
         cluster.network.isolate(old, true);
         let raft = cluster.servers[&old].raft.clone();
-        let replaced = tokio::spawn(async move { raft.propose(register("ash", 81)).await });
+        let replaced = tokio::spawn(async move { raft.propose(register("ash", 81), Proposer::Agent).await });
         // The others elect a leader before the old one notices that they are gone.
         while new.consensus.server_metrics().borrow().state != openraft::ServerState::Leader {
             new.consensus.trigger().elect().await.unwrap();
@@ -202,7 +202,7 @@ async fn only_server_that_reaches_a_majority_leads() {
         let start = Instant::now();
         wait_for("server 1 to lead", || cluster.servers[&1].is_leader().then_some(())).await;
         assert!(start.elapsed() < 2 * SECOND, "seed {seed}: {:?}", start.elapsed());
-        cluster.servers[&1].propose(register("ash", 81)).await.unwrap().unwrap();
+        cluster.servers[&1].propose(register("ash", 81), Proposer::Agent).await.unwrap().unwrap();
     }
 }
 
@@ -302,7 +302,7 @@ async fn new_server_gets_a_snapshot_instead_of_a_long_log() {
     cluster.write("ash", 80).await;
     for number in 0..5 {
         let large = register_with_output(&format!("large-{number}"), 256 << 10);
-        cluster.servers[&1].propose(large).await.unwrap().unwrap();
+        cluster.servers[&1].propose(large, Proposer::Agent).await.unwrap().unwrap();
     }
     assert_eq!(cluster.servers[&1].stats().snapshot.0, 0);
     cluster.launch(2).await;
@@ -364,7 +364,7 @@ async fn large_entry_over_a_slow_connection_causes_no_election() {
     let leader = cluster.leader().await;
     cluster.network.set_bytes_per_sec(5 << 20);
     let large = register_with_output("ash", 3 << 19);
-    cluster.servers[&leader].propose(large).await.unwrap().unwrap();
+    cluster.servers[&leader].propose(large, Proposer::Agent).await.unwrap().unwrap();
     cluster.converge().await;
     assert_eq!(cluster.leader().await, leader);
 }
@@ -379,7 +379,7 @@ async fn entry_that_takes_many_seconds_to_send_causes_no_election() {
     cluster.network.set_bytes_per_sec(64 << 10);
     for node in ["elm", "oak", "yew"] {
         let start = Instant::now();
-        leader.propose(register_with_output(node, 520 << 10)).await.unwrap().unwrap();
+        leader.propose(register_with_output(node, 520 << 10), Proposer::Agent).await.unwrap().unwrap();
         assert!(start.elapsed() > 8 * SECOND, "{:?}", start.elapsed());
     }
     assert_eq!(leader.stats().term, term);
@@ -425,7 +425,7 @@ async fn follower_far_behind_catches_up_over_a_slow_connection() {
     cluster.kill(follower).await;
     for number in 0..40 {
         let large = register_with_output(&format!("large-{number}"), 256 << 10);
-        cluster.servers[&leader].propose(large).await.unwrap().unwrap();
+        cluster.servers[&leader].propose(large, Proposer::Agent).await.unwrap().unwrap();
     }
     cluster.network.set_bytes_per_sec(1_200_000);
     let term = cluster.servers[&leader].stats().term;
@@ -535,7 +535,7 @@ async fn leader_with_a_full_disk_is_replaced() {
         // Another server could lead, but not write.
         let leader = cluster.leader().await;
         cluster.disks[&leader].set_free_bytes(500);
-        let result = cluster.servers[&leader].propose(register("ash", 82)).await;
+        let result = cluster.servers[&leader].propose(register("ash", 82), Proposer::Agent).await;
         assert_eq!(result, Err(ProposeError::DiskFull), "seed {seed}");
         assert!(cluster.servers[&leader].may_read(), "seed {seed}");
 
@@ -545,7 +545,7 @@ async fn leader_with_a_full_disk_is_replaced() {
         cluster.disks.values().for_each(|disk| disk.set_free_bytes(500));
         cluster.kill(leader).await;
         let leader = cluster.leader().await;
-        let result = cluster.servers[&leader].propose(register("ash", 83)).await;
+        let result = cluster.servers[&leader].propose(register("ash", 83), Proposer::Agent).await;
         assert_eq!(result, Err(ProposeError::DiskFull), "seed {seed}");
         assert!(cluster.servers[&leader].may_read(), "seed {seed}");
         cluster.disks.values().for_each(|disk| disk.set_free_bytes(u64::MAX));

@@ -263,7 +263,7 @@ async fn state_of_version(version: &str) -> (ServerId, BTreeMap<ServerId, Peer>,
             ]
             .concat()
             {
-                raft.propose(command).await.unwrap().unwrap();
+                raft.propose(command, Proposer::Agent).await.unwrap().unwrap();
             }
         }
         raft.stop().await;

@@ -91,7 +91,7 @@ fn primary() -> Catalog {
 /// Writes the log of `dc2`, which takes the role and gives it back. Returns an archive from before that.
 async fn write_log(folder: &Path) -> Vec<u8> {
     let raft = lead(settings(folder)).await;
-    raft.propose(FederationWrite::Create { own: "dc2".into(), role: role("dc1", 0) }.into())
+    raft.propose(FederationWrite::Create { own: "dc2".into(), role: role("dc1", 0) }.into(), Proposer::Agent)
         .await
         .unwrap()
         .unwrap();
@@ -110,7 +110,7 @@ async fn write_log(folder: &Path) -> Vec<u8> {
         FederationWrite::Resend { version: data.version, key_changed_at: 1 }.into(),
         FederationWrite::AddAddresses { name: "dc1".into(), addresses: vec![ADDRESS.into()] }.into(),
     ] {
-        raft.propose(command).await.unwrap().unwrap();
+        raft.propose(command, Proposer::Agent).await.unwrap().unwrap();
     }
     let mut archive = Vec::new();
     write_archive(&mut archive, &ArchiveHead { id: "1-7-1".into(), term: 1, index: 7 }, &raft.catalog())
@@ -127,7 +127,7 @@ async fn write_log(folder: &Path) -> Vec<u8> {
         FederationWrite::AcceptOlderData,
         FederationWrite::ClearLostWrites,
     ] {
-        raft.propose(write.into()).await.unwrap().unwrap();
+        raft.propose(write.into(), Proposer::Agent).await.unwrap().unwrap();
     }
     raft.stop().await;
     archive

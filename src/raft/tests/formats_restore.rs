@@ -41,7 +41,7 @@ async fn log_with_each_kind_of_restore_is_readable() {
 
 async fn write_log(folder: &Path) {
     let raft = lead(settings(folder)).await;
-    raft.propose(register_with_check("oak", 1)).await.unwrap().unwrap();
+    raft.propose(register_with_check("oak", 1), Proposer::Agent).await.unwrap().unwrap();
     for ((key, rule), id) in RESTORES.into_iter().zip((1..).map(Uuid::from_u128)) {
         let saved: Arc<[Row]> = raft.catalog().rows().collect();
         let rows = saved.len() as u64;
@@ -59,7 +59,7 @@ async fn write_log(folder: &Path) {
             })),
         ];
         for command in commands {
-            raft.propose(command).await.unwrap().unwrap();
+            raft.propose(command, Proposer::Agent).await.unwrap().unwrap();
         }
     }
     raft.stop().await;

@@ -31,10 +31,17 @@ async fn reserve_is_used_for_changes_of_health_and_for_removals() {
         for node in ["ash", "oak"] {
             let number = cluster.leader().await;
             let leader = &cluster.servers[&number];
-            assert_eq!(leader.propose(register("elm", 80)).await, Err(ProposeError::DiskFull), "seed {seed}");
+            assert_eq!(
+                leader.propose(register("elm", 80), Proposer::Agent).await,
+                Err(ProposeError::DiskFull),
+                "seed {seed}"
+            );
             let removal = Command::Deregister { node: node.into(), target: Target::Node };
             for command in [health(node, Health::Critical), health(node, Health::Passing), removal] {
-                assert!(leader.propose(command).await.unwrap().unwrap().changed, "seed {seed}");
+                assert!(
+                    leader.propose(command, Proposer::Agent).await.unwrap().unwrap().changed,
+                    "seed {seed}"
+                );
             }
             cluster.converge().await;
             if number == first {
@@ -44,7 +51,11 @@ async fn reserve_is_used_for_changes_of_health_and_for_removals() {
         cluster.disks.values().for_each(|disk| disk.set_free_bytes(10));
         let leader = &cluster.servers[&cluster.leader().await];
         let removal = Command::Deregister { node: "ash".into(), target: Target::Node };
-        assert_eq!(leader.propose(removal).await, Err(ProposeError::DiskFull), "nothing is left");
+        assert_eq!(
+            leader.propose(removal, Proposer::Agent).await,
+            Err(ProposeError::DiskFull),
+            "nothing is left"
+        );
         cluster.disks.values().for_each(|disk| disk.set_free_bytes(u64::MAX));
         assert!(cluster.write("elm", 80).await < SECOND, "seed {seed}");
     }
@@ -67,7 +78,10 @@ async fn minority_without_space_stops_no_write_and_catches_up() {
             }
             let start = Instant::now();
             loop {
-                match cluster.servers[&cluster.leader().await].propose(register("ash", port)).await {
+                match cluster.servers[&cluster.leader().await]
+                    .propose(register("ash", port), Proposer::Agent)
+                    .await
+                {
                     Ok(_) => break,
                     Err(error) => assert_eq!(error, ProposeError::NoLeader, "seed {seed}"),
                 }

@@ -55,7 +55,7 @@ async fn confirmed_writes_survive_a_simulated_crash() {
                     let mut last = None;
                     for turn in 0..1_000 {
                         let (node, port) = (format!("node-{writer}"), round * 1_000 + turn);
-                        if raft.propose(register(&node, port)).await.is_err() {
+                        if raft.propose(register(&node, port), Proposer::Agent).await.is_err() {
                             break;
                         }
                         last = Some((node, port));
@@ -76,17 +76,17 @@ async fn confirmed_writes_survive_a_simulated_crash() {
 async fn simulated_disk_can_be_slow_full_and_set_back() {
     let disk = SimDisk::new(7);
     let raft = start(&disk, 1 << 20).await;
-    raft.propose(register("ash", 1)).await.unwrap().unwrap();
+    raft.propose(register("ash", 1), Proposer::Agent).await.unwrap().unwrap();
     let before = disk.contents();
     disk.set_sync_delay(Duration::from_secs(2));
     let start_time = tokio::time::Instant::now();
-    raft.propose(register("ash", 2)).await.unwrap().unwrap();
+    raft.propose(register("ash", 2), Proposer::Agent).await.unwrap().unwrap();
     assert_eq!(start_time.elapsed().as_secs(), 2);
     disk.set_sync_delay(Duration::ZERO);
     disk.set_free_bytes(999);
-    assert_eq!(raft.propose(register("ash", 3)).await, Err(ProposeError::DiskFull));
+    assert_eq!(raft.propose(register("ash", 3), Proposer::Agent).await, Err(ProposeError::DiskFull));
     disk.set_free_bytes(1_000);
-    raft.propose(register("ash", 4)).await.unwrap().unwrap();
+    raft.propose(register("ash", 4), Proposer::Agent).await.unwrap().unwrap();
     raft.stop().await;
 
     let raft = start(&disk, 1 << 20).await;

@@ -21,7 +21,7 @@ fn write_key(verb: KvVerb, key: &str, value_bytes: usize) -> Command {
 /// Writes keys one after the other.
 async fn write_keys(leader: &Raft, count: usize) {
     for length in 1..=count {
-        leader.propose(write_key(KvVerb::Set, "a", length)).await.unwrap().unwrap();
+        leader.propose(write_key(KvVerb::Set, "a", length), Proposer::Agent).await.unwrap().unwrap();
     }
 }
 
@@ -59,7 +59,7 @@ async fn single_key_and_other_changes_are_reported_at_once() {
     ];
     for (keys_before, command) in cases {
         write_keys(&leader, keys_before).await;
-        let index = leader.propose(command.clone()).await.unwrap().unwrap().index;
+        let index = leader.propose(command.clone(), Proposer::Agent).await.unwrap().unwrap().index;
         sleep(DELIVERY).await;
         assert!(all_have_index(&cluster, index), "{command:?}");
     }
@@ -80,7 +80,9 @@ async fn commit_is_reported_although_the_next_entry_is_stuck() {
         } else {
             cluster.disks[&number].set_sync_delay(Duration::from_secs(5));
         }
-        let next = timeout(COMMIT_DELAY + DELIVERY, leader.propose(write_key(KvVerb::Set, "b", 1))).await;
+        let next =
+            timeout(COMMIT_DELAY + DELIVERY, leader.propose(write_key(KvVerb::Set, "b", 1), Proposer::Agent))
+                .await;
         assert!(next.is_err() && all_have_index(&cluster, index), "is_rejected: {is_rejected}");
     }
 }
@@ -89,7 +91,7 @@ async fn commit_is_reported_although_the_next_entry_is_stuck() {
 async fn large_entry_is_sent_over_the_connection_of_the_worker_threads() {
     let (cluster, _, leader) = idle_cluster().await;
     for (value_bytes, requests) in [(30 << 10, None), (40 << 10, Some(2))] {
-        leader.propose(write_key(KvVerb::Set, "a", value_bytes)).await.unwrap().unwrap();
+        leader.propose(write_key(KvVerb::Set, "a", value_bytes), Proposer::Agent).await.unwrap().unwrap();
         cluster.converge().await;
         assert_eq!(cluster.network.state().requests.get(&Lane::Snapshot).copied(), requests);
     }

@@ -33,41 +33,29 @@ const TRANSFER_PAUSE: Duration = Duration::from_secs(2);
 /// Interval at which a leader without commands checks its disk space, so that it is replaced before the next write.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The origin of a command.
+#[derive(Clone, Copy)]
+pub enum Proposer<'a> {
+    /// An agent, for its own work.
+    Agent,
+    /// A client of the API. Its command counts towards the limits of its host.
+    Client(&'a Actor),
+    /// The leader of this term. The command is rejected once that leadership has ended.
+    Leader { term: u64 },
+}
+
 impl Raft {
-    /// Replicates a command, and returns its result when it has been applied.
-    ///
-    /// # Errors
-    /// If the command was not confirmed; see [`ProposeError`].
-    pub async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
-        self.enqueue(command, None, None).await
-    }
-
-    /// Works like [`Raft::propose`]. The command of a client counts towards the limits of its host.
-    pub async fn propose_by(&self, actor: Option<&Actor>, command: Command) -> Result<Reply, ProposeError> {
-        self.enqueue(command, None, actor).await
-    }
-
     /// Returns when this server has last had more writes than it could commit.
     pub fn last_backlog(&self) -> Option<Backlog> {
         lock(&self.proposals.queue).last_backlog()
     }
 
-    /// Replicates a command only if this server still leads in this term.
+    /// Replicates a command, and returns its result when it has been applied.
     ///
     /// # Errors
     /// If the command was not confirmed; see [`ProposeError`].
-    pub async fn propose_in(&self, term: u64, command: Command) -> Result<Reply, ProposeError> {
-        self.enqueue(command, Some(term), None).await
-    }
-
-    /// Adds a command to the next batch, waits for its result, and counts a failure.
-    async fn enqueue(
-        &self,
-        command: Command,
-        term: Option<u64>,
-        actor: Option<&Actor>,
-    ) -> Result<Reply, ProposeError> {
-        let result = self.proposals.send(command, term, actor).await;
+    pub async fn propose(&self, command: Command, proposer: Proposer<'_>) -> Result<Reply, ProposeError> {
+        let result = self.proposals.send(command, proposer).await;
         if let Err(error) = result {
             self.counters.refused(error).add(1);
         }
@@ -84,12 +72,12 @@ impl Raft {
 }
 
 impl Proposals {
-    async fn send(
-        &self,
-        command: Command,
-        term: Option<u64>,
-        actor: Option<&Actor>,
-    ) -> Result<Reply, ProposeError> {
+    async fn send(&self, command: Command, proposer: Proposer<'_>) -> Result<Reply, ProposeError> {
+        let (term, actor) = match proposer {
+            Proposer::Agent => (None, None),
+            Proposer::Client(actor) => (None, Some(actor)),
+            Proposer::Leader { term } => (Some(term), None),
+        };
         let (reply, result) = oneshot::channel();
         let now = Instant::now();
         let proposal = Proposal::new(command, term, actor, reply, now);

@@ -20,7 +20,11 @@ async fn long_work_does_not_delay_the_other_calls_of_its_connection() {
     let others = async {
         wait_for(&memory, "PUT /computes for 127.0.0.1 on elm").await;
         assert_eq!(put("/x").await.unwrap().0.status, 202);
-        client.propose(&register("web", ""), &Secret::default()).await.unwrap().unwrap();
+        client
+            .propose(&register("web", ""), &Secret::default(), Attribution::default())
+            .await
+            .unwrap()
+            .unwrap();
     };
     let (computed, ()) = tokio::join!(put("/computes"), others);
     assert_eq!(computed.unwrap().0.status, 202);

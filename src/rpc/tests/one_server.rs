@@ -14,19 +14,32 @@ async fn call_to_one_server_is_marked_as_forwarded_and_not_repeated() {
     let servers = [Running::start(&leader, Limits::default()), Running::start(&other, Limits::default())];
     let client = client(&[servers[1].address]);
     let at_leader = client.at(servers[0].address);
-    at_leader.propose(&register("web", ""), &Secret::default()).await.unwrap().unwrap();
+    at_leader
+        .propose(&register("web", ""), &Secret::default(), Attribution::default())
+        .await
+        .unwrap()
+        .unwrap();
     let body = Body::Whole(Bytes::new());
     drop(at_leader.http(http_request("PUT", "/x"), body, false, DEADLINE).await.unwrap());
     assert_eq!(leader.take_log(), ["forwarded", "propose true", "PUT /x for 127.0.0.1 on elm", "forwarded"]);
     leader.errors.lock().unwrap().extend([Failure::NoLeader, Failure::Other("timed out".into())]);
-    let error = at_leader.propose(&register("web", ""), &Secret::default()).await.unwrap_err();
+    let error = at_leader
+        .propose(&register("web", ""), &Secret::default(), Attribution::default())
+        .await
+        .unwrap_err();
     assert_eq!((error.may_be_executed(), error), (false, CallError::NoLeader));
-    let error = at_leader.propose(&register("web", ""), &Secret::default()).await.unwrap_err();
+    let error = at_leader
+        .propose(&register("web", ""), &Secret::default(), Attribution::default())
+        .await
+        .unwrap_err();
     assert_eq!((error.may_be_executed(), error), (true, CallError::Refused("timed out".into())));
     assert_eq!(leader.take_log().len(), 4, "no call was repeated");
     let [running, rest] = servers;
     running.stop().await;
-    let error = at_leader.propose(&register("web", ""), &Secret::default()).await.unwrap_err();
+    let error = at_leader
+        .propose(&register("web", ""), &Secret::default(), Attribution::default())
+        .await
+        .unwrap_err();
     assert!(!error.may_be_executed() && error.to_string().contains("connection refused"), "{error}");
     assert!(other.take_log().is_empty(), "no other server was called");
     rest.stop().await;
@@ -53,8 +66,9 @@ async fn servers_of_another_datacenter_are_rejected() {
     let running = Running::start(&memory, Limits::default());
     let (client, server) = (client(&[running.address]), client(&[running.address]));
     server.set_identity(identity(1, "örn\n"));
-    let propose =
-        async |client: &Client| client.propose(&register("web", ""), &Secret::default()).await.map(drop);
+    let propose = async |client: &Client| {
+        client.propose(&register("web", ""), &Secret::default(), Attribution::default()).await.map(drop)
+    };
     let early = propose(&server.at(running.address)).await;
     assert_eq!(early, Err(CallError::NoLeader), "the other server may still join another datacenter");
     assert!(memory.take_log().is_empty());

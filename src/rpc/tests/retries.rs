@@ -46,12 +46,20 @@ async fn calls_skip_servers_that_refuse_connections() {
     let gone = TcpListener::bind((HERE, 0)).await.unwrap().local_addr().unwrap();
     let client = client(&[gone, running.address]);
     for _ in 0..20 {
-        client.propose(&register("web", ""), &Secret::default()).await.unwrap().unwrap();
+        client
+            .propose(&register("web", ""), &Secret::default(), Attribution::default())
+            .await
+            .unwrap()
+            .unwrap();
     }
     assert_eq!(memory.take_log().len(), 20);
     let address = running.address;
     running.stop().await;
-    let error = client.propose(&register("web", ""), &Secret::default()).await.unwrap_err().to_string();
+    let error = client
+        .propose(&register("web", ""), &Secret::default(), Attribution::default())
+        .await
+        .unwrap_err()
+        .to_string();
     let dial = |to| {
         format!(
             "rpc error getting client: failed to get conn: dial tcp 127.0.0.1:0->{to}: connect: connection refused"
@@ -59,7 +67,8 @@ async fn calls_skip_servers_that_refuse_connections() {
     };
     assert!([dial(gone), dial(address)].contains(&error), "{error}");
     client.update(&[], 0);
-    let error = client.propose(&register("web", ""), &Secret::default()).await.unwrap_err();
+    let error =
+        client.propose(&register("web", ""), &Secret::default(), Attribution::default()).await.unwrap_err();
     assert_eq!(error.to_string(), "No known Consul servers");
 }
 
@@ -112,11 +121,13 @@ async fn calls_leave_a_frozen_server_long_before_their_time_limit() {
         let both = client(&[frozen.local_addr().unwrap(), running.address]);
         assert!(both.dns(&dns, DEADLINE).await.is_ok(), "a read is repeated at another server");
         let both = client(&[frozen.local_addr().unwrap(), running.address]);
-        if let Err(error) = both.propose(&register("web", ""), &Secret::default()).await {
+        if let Err(error) =
+            both.propose(&register("web", ""), &Secret::default(), Attribution::default()).await
+        {
             assert_eq!(error, CallError::Broken("the server does not respond".into()));
             unknown += 1;
             assert!(
-                both.propose(&register("web", ""), &Secret::default()).await.is_ok(),
+                both.propose(&register("web", ""), &Secret::default(), Attribution::default()).await.is_ok(),
                 "the next write goes to another server"
             );
         }
@@ -132,7 +143,7 @@ async fn calls_are_retried_without_a_leader_and_then_fail() {
     let client = client(&[servers[0].address, servers[1].address]);
     one.errors.lock().unwrap().push_back(Failure::NoLeader);
     other.errors.lock().unwrap().push_back(Failure::NoLeader);
-    client.propose(&register("web", ""), &Secret::default()).await.unwrap().unwrap();
+    client.propose(&register("web", ""), &Secret::default(), Attribution::default()).await.unwrap().unwrap();
     let mut log = [one.take_log(), other.take_log()].concat();
     log.sort();
     assert_eq!(
@@ -142,13 +153,15 @@ async fn calls_are_retried_without_a_leader_and_then_fail() {
     );
     one.errors.lock().unwrap().extend(vec![Failure::NoLeader; 1000]);
     other.errors.lock().unwrap().extend(vec![Failure::NoLeader; 1000]);
-    let error = client.propose(&register("web", ""), &Secret::default()).await.unwrap_err();
+    let error =
+        client.propose(&register("web", ""), &Secret::default(), Attribution::default()).await.unwrap_err();
     assert_eq!(error.to_string(), "rpc error making call: No cluster leader");
     one.errors.lock().unwrap().clear();
     other.errors.lock().unwrap().clear();
     one.errors.lock().unwrap().push_back(Failure::Other("disk full".into()));
     other.errors.lock().unwrap().push_back(Failure::Other("disk full".into()));
-    let error = client.propose(&register("web", ""), &Secret::default()).await.unwrap_err();
+    let error =
+        client.propose(&register("web", ""), &Secret::default(), Attribution::default()).await.unwrap_err();
     assert_eq!(error.to_string(), "rpc error making call: disk full", "this error is not retried");
     for server in servers {
         server.stop().await;
@@ -164,7 +177,11 @@ async fn calls_are_retried_without_a_leader_if_other_servers_are_gone() {
     for _ in 0..8 {
         let client = client(&[gone, running.address]);
         memory.errors.lock().unwrap().push_back(Failure::NoLeader);
-        client.propose(&register("web", ""), &Secret::default()).await.unwrap().unwrap();
+        client
+            .propose(&register("web", ""), &Secret::default(), Attribution::default())
+            .await
+            .unwrap()
+            .unwrap();
     }
     running.stop().await;
 }
@@ -228,7 +245,8 @@ async fn writes_are_not_retried_after_a_broken_connection() {
         }
     });
     let only = client(&[dying]);
-    let error = only.propose(&register("web", ""), &Secret::default()).await.unwrap_err();
+    let error =
+        only.propose(&register("web", ""), &Secret::default(), Attribution::default()).await.unwrap_err();
     assert_eq!(error.to_string(), "rpc error making call: stream closed");
     assert_eq!(*accepted.lock().unwrap(), 1);
     let both = client(&[dying, running.address]);
@@ -311,7 +329,12 @@ async fn write_counts_as_unsent_only_if_the_stopping_server_has_not_accepted_it(
             stream.shutdown().await.unwrap();
             stream
         };
-        let write = async { client.propose(&register("web", ""), &Secret::default()).await.unwrap_err() };
+        let write = async {
+            client
+                .propose(&register("web", ""), &Secret::default(), Attribution::default())
+                .await
+                .unwrap_err()
+        };
         let (error, _stream) = timeout(DEADLINE, async { tokio::join!(write, stop) }).await.unwrap();
         assert_eq!(error.may_be_executed(), may_be_executed, "{error}");
     }
@@ -337,6 +360,6 @@ async fn write_passes_the_blocking_queries_of_all_http_connections() {
             wait_until("all queries wait", || memory.log.lock().unwrap().len() == count).await;
         }
     }
-    client.propose(&register("web", ""), &Secret::default()).await.unwrap().unwrap();
+    client.propose(&register("web", ""), &Secret::default(), Attribution::default()).await.unwrap().unwrap();
     assert_eq!(running.counters.accepted.get(), 1);
 }

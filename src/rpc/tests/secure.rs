@@ -158,14 +158,18 @@ async fn server_accepts_connections_with_and_without_tls() {
     for settings in [ConnectionSettings::default(), outgoing(authority.identity(SERVER))] {
         let tls = Some(agent_tls(settings));
         let client = client_with_tls(&[running.address], tls.clone());
-        client.propose(&register("web", ""), &Secret::default()).await.unwrap().unwrap();
+        client
+            .propose(&register("web", ""), &Secret::default(), Attribution::default())
+            .await
+            .unwrap()
+            .unwrap();
         client.describe(running.address).await.unwrap();
         client.replica(ReplicaRequest::default()).await.unwrap();
         assert_eq!(lanes_with_tls(tls).call(running.address, Lane::Log, "a".into()).await, Ok("a".into()));
     }
     // A certificate is optional, but only servers may use Raft.
     let client = client_with_tls(&[running.address], Some(agent_tls(outgoing(authority.trust()))));
-    client.propose(&register("web", ""), &Secret::default()).await.unwrap().unwrap();
+    client.propose(&register("web", ""), &Secret::default(), Attribution::default()).await.unwrap().unwrap();
     let error = client.describe(running.address).await.unwrap_err().to_string();
     let expected =
         "rpc error making call: only servers may do this: no certificate for server.dc1.consul was sent";
@@ -180,7 +184,11 @@ async fn requests_between_servers_need_the_certificate_of_a_server() {
     for name in [CLIENT, "server.dc2.consul"] {
         let tls = Some(agent_tls(outgoing(authority.identity(name))));
         let client = client_with_tls(&[running.address], tls.clone());
-        client.propose(&register("web", ""), &Secret::default()).await.unwrap().unwrap();
+        client
+            .propose(&register("web", ""), &Secret::default(), Attribution::default())
+            .await
+            .unwrap()
+            .unwrap();
         client.replica(ReplicaRequest::default()).await.unwrap();
         wait_for(&memory, "replica closed").await;
         memory.take_log();
@@ -220,7 +228,7 @@ async fn certificate_of_the_mesh_never_identifies_a_server() {
     let (command, token) = (register("web", ""), Secret::default());
 
     let agent = client(of_mesh("spiffe://1.consul/agent/client/dc/dc1/id/elm"));
-    agent.propose(&command, &token).await.unwrap().unwrap();
+    agent.propose(&command, &token, Attribution::default()).await.unwrap().unwrap();
     let error = agent.describe(running.address).await.unwrap_err().to_string();
     assert!(error.contains("identifies no server"), "{error}");
     memory.take_log();
@@ -229,11 +237,15 @@ async fn certificate_of_the_mesh_never_identifies_a_server() {
         "spiffe://1.consul/agent/client/dc/dc2/id/elm",
         "spiffe://2.consul/agent/client/dc/dc1/id/elm",
     ] {
-        let error = client(of_mesh(uri)).propose(&command, &token).await.unwrap_err().to_string();
+        let error = client(of_mesh(uri))
+            .propose(&command, &token, Attribution::default())
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("does not accept the identity"), "{uri}: {error}");
     }
     let anonymous = client(authority.trust());
-    let error = anonymous.propose(&command, &token).await.unwrap_err().to_string();
+    let error = anonymous.propose(&command, &token, Attribution::default()).await.unwrap_err().to_string();
     assert!(error.contains("certificate required"), "{error}");
     assert!(matches!(anonymous.replica(ReplicaRequest::default()).await, Err(CallError::Denied(_))));
     assert!(memory.take_log().is_empty(), "the handler receives nothing");
@@ -241,7 +253,7 @@ async fn certificate_of_the_mesh_never_identifies_a_server() {
 
     let impostor = start(&memory, of_mesh("spiffe://1.consul/agent/client/dc/dc1/id/elm"), Limits::default());
     let client = client_with_tls(&[impostor.address], Some(agent_tls(check_name(authority.trust()))));
-    let error = client.propose(&command, &token).await.unwrap_err().to_string();
+    let error = client.propose(&command, &token, Attribution::default()).await.unwrap_err().to_string();
     assert!(error.contains("identifies no server"), "{error}");
     impostor.stop().await;
 }
@@ -284,7 +296,10 @@ async fn rejected_agents_learn_the_reason() {
         let running = start(&memory, server, Limits::default());
         let tls = agent_tls(client);
         let client = client_with_tls(&[running.address], Some(tls.clone()));
-        let call = client.propose(&register("web", ""), &Secret::default()).await.unwrap_err();
+        let call = client
+            .propose(&register("web", ""), &Secret::default(), Attribution::default())
+            .await
+            .unwrap_err();
         assert!(call.to_string().contains(expected) && !call.may_be_executed(), "{expected}: {call}");
         assert_eq!(client.problem().map(|problem| problem.to_string()), Some(call.to_string()));
         let replica = client.replica(ReplicaRequest::default()).await.map(drop).unwrap_err().to_string();
@@ -302,7 +317,7 @@ async fn old_server_without_tls_is_recognized() {
     let running = Running::start(&memory, Limits::default());
     let tls = agent_tls(outgoing(authority.identity(SERVER)));
     let error = client_with_tls(&[running.address], Some(tls))
-        .propose(&register("web", ""), &Secret::default())
+        .propose(&register("web", ""), &Secret::default(), Attribution::default())
         .await
         .unwrap_err();
     assert!(error.to_string().contains("tls: the server does not accept TLS"), "{error}");
@@ -324,7 +339,7 @@ async fn slow_and_invalid_handshakes_do_not_delay_others() {
     }
     let tls = agent_tls(outgoing(authority.identity(SERVER)));
     let client = client_with_tls(&[running.address], Some(tls));
-    client.propose(&register("web", ""), &Secret::default()).await.unwrap().unwrap();
+    client.propose(&register("web", ""), &Secret::default(), Attribution::default()).await.unwrap().unwrap();
     let is_open = |stream: &TcpStream| matches!(stream.try_read(&mut [0; 64]), Err(error) if error.kind() == std::io::ErrorKind::WouldBlock);
     assert!(waiting[..40].iter().all(is_open), "the unfinished handshakes are still pending");
     for mut stream in waiting {
@@ -409,11 +424,11 @@ async fn new_connections_use_reloaded_certificates() {
     let tls = agent_tls(check_name(authority.identity(SERVER)));
     let client = client_with_tls(&[running.address], Some(tls));
     assert!(
-        client.propose(&register("web", ""), &Secret::default()).await.is_err(),
+        client.propose(&register("web", ""), &Secret::default(), Attribution::default()).await.is_err(),
         "the certificate lacks the name"
     );
     server.replace(load(authority.identity(SERVER)));
-    client.propose(&register("web", ""), &Secret::default()).await.unwrap().unwrap();
+    client.propose(&register("web", ""), &Secret::default(), Attribution::default()).await.unwrap().unwrap();
     assert_eq!(client.problem(), None);
     running.stop().await;
 }

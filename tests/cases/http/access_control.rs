@@ -71,7 +71,15 @@ impl Secured {
     }
 
     pub async fn write(&self, write: AclWrite) {
-        self.api.backend.cluster.propose_as_leader(Command::Acl(write)).await.unwrap().unwrap();
+        self.api
+            .backend
+            .cluster
+            .server()
+            .unwrap()
+            .propose_unchecked(Command::Acl(write), None)
+            .await
+            .unwrap()
+            .unwrap();
     }
 
     /// Creates a token with these rules.
@@ -424,7 +432,13 @@ async fn default_token_determines_the_replica_of_a_client_agent() {
         assert_eq!(ask(north.api.addr, "PUT", "/v1/catalog/register", &root, &body).await.status, 200);
     }
     let server = &north.api.backend.cluster;
-    server.propose_as_leader(Command::SetDatacenterId(Uuid::from_u128(7))).await.unwrap().unwrap();
+    server
+        .server()
+        .unwrap()
+        .propose_unchecked(Command::SetDatacenterId(Uuid::from_u128(7)), None)
+        .await
+        .unwrap()
+        .unwrap();
     let client = Backend::client(rpc.address, Some(strict_acls("north"))).await;
     let (replica, stop) = (client.cluster.replica().unwrap().clone(), CancellationToken::new());
     let task = tokio::spawn(replica.clone().run(stop.clone()));
@@ -469,7 +483,7 @@ async fn replicas_of_other_datacenters_need_the_token_of_the_server() {
     for (token, is_accepted) in [("own", true), ("other", false), ("", false)] {
         let (datacenter, token) = ("south".into(), Secret(token.into()));
         let request = ReplicaRequest { datacenter, token, ..ReplicaRequest::default() };
-        let parts = cluster.feed_replica(request.clone());
+        let parts = cluster.server().unwrap().feed_replica(request.clone());
         assert_eq!(parts.is_ok(), is_accepted, "{request:?}");
     }
     secured.api.stop().await;

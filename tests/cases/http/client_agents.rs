@@ -189,7 +189,7 @@ async fn only_the_leader_says_that_a_token_is_unknown() {
             datacenter: "north".into(),
             ..TokenRequest::default()
         };
-        let response = secured.api.backend.cluster.describe_token(request).await;
+        let response = secured.api.backend.cluster.token_resolver().describe(request).await;
         response.map(|response| response.refusal.map(|refusal| refusal.to_string()))
     };
     assert_eq!(describe(UNKNOWN).await, Ok(Some(NOT_FOUND.into())));
@@ -228,7 +228,7 @@ async fn register(secured: &Secured, service: &str) -> u64 {
     let root = format!("X-Consul-Token: {}\r\n", secured.secret("root"));
     let answer = ask(secured.api.addr, "PUT", "/v1/catalog/register", &root, &body).await;
     assert_eq!(answer.status, 200);
-    secured.api.backend.cluster.catalog().index()
+    secured.api.backend.cluster.read_source().catalog().index()
 }
 
 #[tokio::test]
@@ -245,7 +245,7 @@ async fn stale_reads_without_a_server_contain_what_the_caller_may_read() {
     assert_eq!(services(&reader).await.text(), r#"{"web":[]}"#);
     server.kill();
     set_server(client, None);
-    until("the server is lost", async || !cluster.follows_server()).await;
+    until("the server is lost", async || !cluster.client().unwrap().follows_server()).await;
     let answer = services(&reader).await;
     assert_eq!((answer.status, answer.text()), (200, r#"{"web":[]}"#), "{answer:?}");
     let answer = services(UNKNOWN).await;

@@ -109,9 +109,13 @@ async fn each_route_obeys_the_datacenter_of_the_request() {
         let query = r#"{"Name":"find-web","Service":{"Service":"web"}}"#;
         write(site.addr(), "POST", "/v1/query", query).await;
     }
-    let own_index = north.http.backend.cluster.catalog().index();
+    let own_index = north.http.backend.cluster.read_source().catalog().index();
     check_datacenters(&north, &south, &client, |path| !needs_acls(path)).await;
-    assert_eq!(north.http.backend.cluster.catalog().index(), own_index, "nothing was written here");
+    assert_eq!(
+        north.http.backend.cluster.read_source().catalog().index(),
+        own_index,
+        "nothing was written here"
+    );
     assert!(north.http.backend.agent.events.lock().unwrap().is_empty());
     client.stop().await;
 }
@@ -136,7 +140,7 @@ async fn routes_for_access_control_obey_the_datacenter_of_the_request() {
             AclWrite::CreatePolicy(Box::new(policy)),
             AclWrite::UpdateToken(Box::new(anonymous)),
         ] {
-            cluster.propose_as_leader(Command::Acl(write)).await.unwrap().unwrap();
+            cluster.server().unwrap().propose_unchecked(Command::Acl(write), None).await.unwrap().unwrap();
         }
         // A second bootstrap is rejected, so that all of them have the same response.
         let bootstrap = Bootstrap {
@@ -146,14 +150,20 @@ async fn routes_for_access_control_obey_the_datacenter_of_the_request() {
             ..Bootstrap::default()
         };
         cluster
-            .propose_as_leader(Command::Acl(AclWrite::Bootstrap(Box::new(bootstrap))))
+            .server()
+            .unwrap()
+            .propose_unchecked(Command::Acl(AclWrite::Bootstrap(Box::new(bootstrap))), None)
             .await
             .unwrap()
             .unwrap();
     }
-    let own_index = north.http.backend.cluster.catalog().index();
+    let own_index = north.http.backend.cluster.read_source().catalog().index();
     check_datacenters(&north, &south, &client, needs_acls).await;
-    assert_eq!(north.http.backend.cluster.catalog().index(), own_index, "nothing was written here");
+    assert_eq!(
+        north.http.backend.cluster.read_source().catalog().index(),
+        own_index,
+        "nothing was written here"
+    );
     client.stop().await;
 }
 

@@ -40,7 +40,7 @@ impl Registrar {
     async fn has_services(&self, expected: &str) {
         let cluster = &self.secured.api.backend.cluster;
         let services = || {
-            let catalog = cluster.catalog();
+            let catalog = cluster.read_source().catalog();
             let instances = catalog.node("oak").into_iter().flat_map(|entry| entry.instances());
             let names: Vec<String> = instances.map(|instance| instance.service.id.to_string()).collect();
             names.into_iter().filter(|name| name != "consul").collect::<Vec<_>>().join(" ")
@@ -207,7 +207,7 @@ async fn client_agent_writes_services_from_files() {
     let node = Node { name: "oak".into(), address: "10.0.0.1".into(), ..Node::default() };
     let register = Register { node, skip_node_update: false, service: None, checks: vec![] };
     let register = Command::Register(Box::new(register));
-    secured.api.backend.cluster.propose_as_leader(register).await.unwrap().unwrap();
+    secured.api.backend.cluster.server().unwrap().propose_unchecked(register, None).await.unwrap().unwrap();
 
     let client = Backend::client(rpc.address, None).await;
     let (registrations, cluster) = (client.registrations.clone(), client.cluster.clone());
@@ -226,7 +226,7 @@ async fn client_agent_writes_services_from_files() {
         "{reasons:?}"
     );
     let has_meta = || {
-        let catalog = agent.secured.api.backend.cluster.catalog();
+        let catalog = agent.secured.api.backend.cluster.read_source().catalog();
         catalog.node("oak").unwrap().node().meta.as_ref().is_some_and(|meta| meta.get("a").is_some())
     };
     assert!(!has_meta());

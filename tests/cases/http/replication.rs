@@ -45,18 +45,18 @@ impl Sites {
     async fn south_has(&self, what: &str, mut condition: impl FnMut(&Catalog) -> bool) {
         let cluster = &self.south.backend.cluster;
         let wait = async {
-            while !condition(&cluster.catalog()) {
+            while !condition(&cluster.read_source().catalog()) {
                 tokio::task::yield_now().await;
             }
         };
-        let status = || cluster.acl_replication();
+        let status = || cluster.server().unwrap().acl_replication();
         timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("south never has {what}: {:?}", status()));
     }
 
     /// Waits until `south` reports an error of the replication that contains this text.
     async fn south_reports(&self, text: &str) {
         let has_error = || {
-            let status = self.south.backend.cluster.acl_replication().unwrap();
+            let status = self.south.backend.cluster.server().unwrap().acl_replication().unwrap();
             status.last_error.is_some_and(|(_, error)| error.contains(text))
         };
         self.south_has(text, |_| has_error()).await;
@@ -103,7 +103,7 @@ async fn missing_rights_of_the_replication_token_are_reported() {
     sites.south_reports("lacks permission 'acl:write'").await;
     sites.south_has("the policies", |catalog| catalog.policy_by_name("copier").is_some()).await;
     let accessor = sites.north.accessor("reader");
-    assert!(sites.south.backend.cluster.catalog().token(accessor).is_none());
+    assert!(sites.south.backend.cluster.read_source().catalog().token(accessor).is_none());
 
     tokens.set(TokenPurpose::Replication, Secret(sites.north.secret("copier").as_str().into()));
     sites.south_has("the tokens", |catalog| catalog.token(accessor).is_some()).await;
@@ -245,7 +245,7 @@ async fn datacenter_without_tokens_has_no_local_ones() {
         catalog.tokens().next().is_some_and(|anonymous| !anonymous.links.policies.is_empty())
     };
     sites.south_has("the anonymous token", has_policies).await;
-    assert_eq!(sites.south.backend.cluster.catalog().tokens().count(), 1);
+    assert_eq!(sites.south.backend.cluster.read_source().catalog().tokens().count(), 1);
     let status = parse(sites.send("south", "", "GET", "/v1/acl/replication", "").await);
     assert_eq!((&status["ReplicationType"], &status["Running"]), (&json!("policies"), &json!(true)));
     let needed = "Token replication is required for auth methods to function";

@@ -43,16 +43,28 @@ async fn set_up(secured: &Secured) {
         assert_eq!(answer.status, 200, "{path}: {}", answer.text());
     }
     let (session, query) = (SESSION.parse().unwrap(), QUERY.parse().unwrap());
-    if cluster.catalog().session(session).is_none() {
+    if cluster.read_source().catalog().session(session).is_none() {
         let session = Session { id: session, node: "oak".into(), ..Session::default() };
         let create = Command::Session(SessionWrite::Create(session.into()));
-        cluster.propose_as_leader(create).await.unwrap().unwrap();
+        cluster.server().unwrap().propose_unchecked(create, None).await.unwrap().unwrap();
     }
     let service = ServiceQuery { service: "web".into(), ..ServiceQuery::default() };
     let query = Query { id: query, name: "find".into(), service, ..Query::default() };
-    cluster.propose_as_leader(Command::Query(QueryWrite::Create(query.into()))).await.unwrap().unwrap();
+    cluster
+        .server()
+        .unwrap()
+        .propose_unchecked(Command::Query(QueryWrite::Create(query.into())), None)
+        .await
+        .unwrap()
+        .unwrap();
     let coordinate = NodeCoordinate { node: "ash".into(), ..NodeCoordinate::default() };
-    cluster.propose_as_leader(Command::Coordinates(vec![coordinate])).await.unwrap().unwrap();
+    cluster
+        .server()
+        .unwrap()
+        .propose_unchecked(Command::Coordinates(vec![coordinate]), None)
+        .await
+        .unwrap()
+        .unwrap();
 }
 
 fn token_header(secret: &str) -> String {

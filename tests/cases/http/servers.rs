@@ -8,7 +8,7 @@ use lictor_catalog::{
     AclWrite, Bootstrap, COMMAND_VERSION, Command, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Text,
     fold,
 };
-use lictor_cluster::{Cluster, Sender};
+use lictor_cluster::{Cluster, Rights, Sender};
 use lictor_io::net::tls::{self, AuthorityFiles, ConnectionSettings, IdentityFiles, Loaded};
 use lictor_raft::{Leadership, Peer};
 use lictor_rpc::{
@@ -68,13 +68,20 @@ impl RpcServer {
 
 impl Handler for RpcHandler {
     fn node(self: Arc<Self>, name: Text, _: Secret) -> rpc::Pending<Result<Option<Arc<NodeEntry>>, Failure>> {
-        Box::pin(std::future::ready(Ok(self.cluster.catalog().node(&fold(&name)).cloned())))
+        Box::pin(std::future::ready(Ok(self.cluster.read_source().catalog().node(&fold(&name)).cloned())))
     }
 
     fn propose(self: Arc<Self>, request: ProposeRequest) -> rpc::Pending<Result<Reply, Failure>> {
         let sender = if request.forwarded { Sender::Server } else { Sender::ClientAgent };
         let command = request.command.unwrap();
-        Box::pin(async move { Ok(self.cluster.propose_for(sender, command, Some(&request.token)).await?) })
+        Box::pin(async move {
+            let rights = Rights::OfToken(&request.token);
+            Ok(self
+                .cluster
+                .require_server()?
+                .propose_via_leader(sender, command, rights, request.attribution)
+                .await?)
+        })
     }
 
     fn http(
@@ -92,7 +99,7 @@ impl Handler for RpcHandler {
     }
 
     fn replica(self: Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
-        self.cluster.feed_replica(request)
+        self.cluster.require_server()?.feed_replica(request)
     }
 
     fn dns(self: Arc<Self>, _: DnsRequest) -> rpc::Pending<Result<DnsResponse, Failure>> {
@@ -107,7 +114,7 @@ impl Handler for RpcHandler {
         Box::pin(async move {
             match self.rejects_tokens.load(Ordering::Relaxed) {
                 true => Err(Failure::Other("overloaded".into())),
-                false => self.cluster.describe_token(request).await,
+                false => self.cluster.token_resolver().describe(request).await,
             }
         })
     }
@@ -176,7 +183,7 @@ impl Servers {
             servers.0.iter().for_each(|server| server.raft().set_command_version(COMMAND_VERSION));
             let leader = servers.0.iter().find(|server| server.raft().is_leader());
             let leader = leader.map_or(cluster, |server| &server.http.backend.cluster);
-            leader.propose_as_leader(Command::Acl(write)).await.unwrap().unwrap();
+            leader.server().unwrap().propose_unchecked(Command::Acl(write), None).await.unwrap().unwrap();
         }
         servers
     }

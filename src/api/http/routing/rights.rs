@@ -326,7 +326,12 @@ impl Call {
     /// If the caller lacks a right. A transaction is rejected with [`Refusal::Txn`] instead.
     pub async fn propose(&self, command: Command) -> Result<Reply, HttpError> {
         let server = self.api.cluster.require_server()?;
-        Ok(server.propose_for_client(command, self.authorization.as_ref(), &self.actor()).await?)
+        let actor = self.actor();
+        let write = match &self.authorization {
+            Some(authorization) => server.propose_checked(command, authorization, Some(&actor)),
+            None => server.propose_unchecked(command, Some(&actor)),
+        };
+        Ok(write.await?)
     }
 
     /// Proposes a command that this server has made without any input from the caller, if the caller may read some `resource`.
@@ -338,7 +343,7 @@ impl Call {
         if let Some(authorization) = &self.authorization {
             authorization.check_any(resource, Operation::Read)?;
         }
-        Ok(self.api.cluster.require_server()?.propose_as_leader(command).await?)
+        Ok(self.api.cluster.require_server()?.propose_unchecked(command, None).await?)
     }
 
     /// Returns the caller, as the events about destructive writes name it.

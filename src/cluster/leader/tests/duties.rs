@@ -58,7 +58,7 @@ impl Scene {
     }
 
     async fn write(&self, command: Command) {
-        self.raft.propose(command).await.unwrap().unwrap();
+        self.raft.propose(command, Proposer::Agent).await.unwrap().unwrap();
     }
 
     fn has_own_node(&self) -> bool {
@@ -141,7 +141,7 @@ async fn deposed_leader_ends_no_session() {
     let shutdown = CancellationToken::new();
     let (raft, raft_task) = start_raft(&shutdown).await;
     for command in [registered("ash"), session(1, 1)] {
-        raft.propose(command).await.unwrap().unwrap();
+        raft.propose(command, Proposer::Agent).await.unwrap().unwrap();
     }
     let Leadership::Leads { term } = *raft.leadership().borrow() else { panic!("Raft must lead") };
     let deposed = Term::new(raft.clone(), term - 1);
@@ -150,7 +150,7 @@ async fn deposed_leader_ends_no_session() {
     let task = tokio::spawn(expiry.clone().run(deposed, shutdown.clone()));
     // After an attempt, the timer is set to the next one.
     wait_for_timer(&expiry, |next| next > Some(start + Duration::from_secs(4))).await;
-    raft.propose(registered("fir")).await.unwrap().unwrap();
+    raft.propose(registered("fir"), Proposer::Agent).await.unwrap().unwrap();
     assert_eq!(raft.catalog().sessions().count(), 1);
     shutdown.cancel();
     task.await.unwrap();

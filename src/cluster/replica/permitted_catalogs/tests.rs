@@ -10,7 +10,7 @@ use lictor_catalog::{
     AclRow, Catalog, Command, Links, Node, Policy, Register, ReplicaRow, RowKey, Service, Token,
     acl::{DefaultPolicy, node_identity_rules},
 };
-use lictor_raft::{NoPeers, Settings};
+use lictor_raft::{NoPeers, Proposer, Settings};
 use lictor_rpc::{ReplicaParts, ReplicaRequest, unpack_rows};
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -26,9 +26,11 @@ async fn start(nodes: usize, stop: &CancellationToken) -> (Raft, PermittedCatalo
     let settings = Settings::in_memory(([127, 0, 0, 1], 8300), 64 << 20);
     let (raft, _task) = Raft::open(settings, Arc::new(NoPeers), stop.clone()).await.unwrap();
     raft.lead().await.unwrap();
-    raft.propose(Command::SetDatacenterId(Uuid::from_u128(7))).await.unwrap().unwrap();
+    raft.propose(Command::SetDatacenterId(Uuid::from_u128(7)), Proposer::Agent).await.unwrap().unwrap();
     for first in (0..nodes).step_by(100) {
-        let replies = join_all((first..first + 100).map(|number| raft.propose(register(number, 80)))).await;
+        let replies =
+            join_all((first..first + 100).map(|number| raft.propose(register(number, 80), Proposer::Agent)))
+                .await;
         assert!(replies.iter().all(|reply| matches!(reply, Ok(Ok(_)))));
     }
     let feed = Feed::new(Arc::new(raft.clone()), Arc::default());
@@ -76,7 +78,7 @@ async fn change_wakes_one_of_five_thousand_node_identities() {
     }
     for number in (0..AGENTS).step_by(50) {
         let woken = raft.waiters().woken();
-        raft.propose(register(number, 81)).await.unwrap().unwrap();
+        raft.propose(register(number, 81), Proposer::Agent).await.unwrap().unwrap();
         while receive(&mut followers[number].1, number).await != Some(81) {}
         let woken = raft.waiters().woken() - woken;
         assert!(woken <= 2, "one change has woken {woken} tasks");
@@ -106,7 +108,7 @@ async fn sets_of_rights_for_many_nodes_are_limited_by_their_size() {
             .collect()
     };
     assert_eq!(ports(&*parts[299].catalog().await), [80]);
-    let index = raft.propose(register(299, 81)).await.unwrap().unwrap().index;
+    let index = raft.propose(register(299, 81), Proposer::Agent).await.unwrap().unwrap().index;
     assert_eq!(ports(&*parts[299].catalog_since(index).await), [81]);
     assert_eq!(ports(&*parts[298].catalog_since(index).await), [80]);
     lock(&catalogs.parts).values().next().unwrap().source.wide_rows.store(WIDE_ROWS_MAX, Ordering::Relaxed);

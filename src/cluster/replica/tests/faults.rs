@@ -49,7 +49,7 @@ impl Server {
     async fn with(numbers: impl IntoIterator<Item = u32>) -> Server {
         let server = Server::start().await;
         for number in numbers {
-            server.raft.propose(register(number, "passing")).await.unwrap().unwrap();
+            server.raft.propose(register(number, "passing"), Proposer::Agent).await.unwrap().unwrap();
         }
         server
     }
@@ -145,7 +145,7 @@ async fn digest_finds_a_damaged_replica_within_about_a_minute() {
     while follower.digests == (0, 0) {
         server
             .raft
-            .propose(register(1, if fastrand::bool() { "passing" } else { "warning" }))
+            .propose(register(1, if fastrand::bool() { "passing" } else { "warning" }), Proposer::Agent)
             .await
             .unwrap()
             .unwrap();

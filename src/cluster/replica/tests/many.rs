@@ -8,6 +8,7 @@ use tokio_stream::StreamExt;
 
 use super::{Server, register, restore};
 use lictor_catalog::Subscribe;
+use lictor_raft::Proposer;
 use lictor_rpc::{ReplicaPart, ReplicaParts, ReplicaRequest};
 
 const FOLLOWERS: usize = 2_500;
@@ -47,7 +48,7 @@ async fn each_change_reaches_thousands_of_followers_in_a_quarter_of_a_second() {
     // The followers are not new any more.
     sleep(Duration::from_secs(11)).await;
     for number in 0..3 {
-        server.raft.propose(register(number, "passing")).await.unwrap().unwrap();
+        server.raft.propose(register(number, "passing"), Proposer::Agent).await.unwrap().unwrap();
         let results;
         (streams, results) = read(streams, server.raft.catalog().index(), Duration::ZERO).await;
         let mut counts = BTreeMap::<Duration, usize>::new();
@@ -63,14 +64,14 @@ async fn restored_catalog_is_encoded_once_and_sent_to_thousands_of_followers_wit
     let server = Server::start().await;
     let streams = connect(&server).await;
     for command in restore() {
-        server.raft.propose(command).await.unwrap().unwrap();
+        server.raft.propose(command, Proposer::Agent).await.unwrap().unwrap();
     }
     // The copy must have several parts, so that its transfer takes time.
     for number in 0..4 {
         let mut command = register(number, "passing");
         let lictor_catalog::Command::Register(register) = &mut command else { unreachable!() };
         register.node.meta = Some([("text", "x".repeat(100_000).into())].into_iter().collect());
-        server.raft.propose(command).await.unwrap().unwrap();
+        server.raft.propose(command, Proposer::Agent).await.unwrap().unwrap();
     }
     sleep(Duration::from_secs(1)).await;
     let (_, results) = read(streams, server.raft.catalog().index(), Duration::from_millis(100)).await;
@@ -90,7 +91,7 @@ async fn reconnected_followers_share_batches_about_as_large_as_what_they_have_mi
         let lictor_catalog::Command::Register(register) = &mut command else { unreachable!() };
         (register.node.name, register.service) = (format!("node-{number}").into(), None);
         register.checks.clear();
-        server.raft.propose(command).await.unwrap().unwrap();
+        server.raft.propose(command, Proposer::Agent).await.unwrap().unwrap();
     }
     let catalog = server.raft.catalog();
     let mut batches = BTreeMap::new();
@@ -110,7 +111,7 @@ async fn reconnected_followers_share_batches_about_as_large_as_what_they_have_mi
 async fn writes_to_other_tables_cause_no_further_batches() {
     let server = Server::start().await;
     let mut streams = connect(&server).await;
-    server.raft.propose(register(0, "passing")).await.unwrap().unwrap();
+    server.raft.propose(register(0, "passing"), Proposer::Agent).await.unwrap().unwrap();
     let mut batches = 0;
     let count = async {
         while streams[0].next().await.is_some() {

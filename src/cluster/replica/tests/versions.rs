@@ -52,10 +52,10 @@ async fn follower_receives_only_rows_that_its_version_can_read() {
             (write_entry("db", "b"), register(1, "critical")),
             (register(2, "passing"), delete_entry("web")),
         ] {
-            server.raft.propose(missed).await.unwrap().unwrap();
+            server.raft.propose(missed, Proposer::Agent).await.unwrap().unwrap();
             let mut parts = server.feed.serve(&ReplicaRequest { version, ..follower.request() }).unwrap();
             catch_up(&mut follower, &mut parts, &server, version).await;
-            server.raft.propose(later).await.unwrap().unwrap();
+            server.raft.propose(later, Proposer::Agent).await.unwrap().unwrap();
             catch_up(&mut follower, &mut parts, &server, version).await;
         }
         assert_eq!((entries(&follower.copy).join(" "), follower.copy.node_count()), (expected.into(), 2));
@@ -68,7 +68,7 @@ async fn follower_receives_only_rows_that_its_version_can_read() {
 #[tokio::test(start_paused = true)]
 async fn digest_shows_an_upgraded_follower_that_it_lacks_a_table() {
     let (server, mut follower) = (Server::start().await, Follower::default());
-    server.raft.propose(write_entry("web", "a")).await.unwrap().unwrap();
+    server.raft.propose(write_entry("web", "a"), Proposer::Agent).await.unwrap().unwrap();
     for version in [0, 5] {
         let mut parts = server.feed.serve(&ReplicaRequest { version, ..follower.request() }).unwrap();
         follower.receive(timeout(DEADLINE, parts.next()).await.unwrap().unwrap());
@@ -85,7 +85,7 @@ async fn digest_shows_only_an_upgraded_follower_that_it_lacks_named_ports() {
     let service = Some(Service { name: "web".into(), port: 80, ports, ..Service::default() });
     let node = Node { name: "ash".into(), ..Node::default() };
     let register = Register { node, service, ..Register::default() };
-    server.raft.propose(Command::Register(register.into())).await.unwrap().unwrap();
+    server.raft.propose(Command::Register(register.into()), Proposer::Agent).await.unwrap().unwrap();
     for (version, is_new, digests) in
         [(6, true, (0, 0)), (6, false, (1, 0)), (7, false, (1, 1)), (7, true, (1, 1)), (7, false, (2, 1))]
     {
@@ -117,7 +117,7 @@ async fn follower_receives_only_records_that_its_token_may_read() {
     let mut parts = part.feed.serve(&ReplicaRequest { version: 5, ..follower.request() }).unwrap();
     for text in ["a", "b"] {
         for service in ["db", "web"] {
-            server.raft.propose(write_entry(service, text)).await.unwrap().unwrap();
+            server.raft.propose(write_entry(service, text), Proposer::Agent).await.unwrap().unwrap();
         }
         catch_up(&mut follower, &mut parts, &server, 5).await;
         assert_eq!(entries(&follower.copy), [format!("web:{text}")]);

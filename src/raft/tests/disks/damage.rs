@@ -11,7 +11,10 @@ async fn flipped_bits_in_the_log_are_detected() {
     let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
     for turn in 0..40 {
-        raft.propose(register_with_check(&format!("node-{turn}"), turn)).await.unwrap().unwrap();
+        raft.propose(register_with_check(&format!("node-{turn}"), turn), Proposer::Agent)
+            .await
+            .unwrap()
+            .unwrap();
     }
     let before = rows_as_text(&raft.catalog());
     raft.stop().await;
@@ -41,7 +44,10 @@ async fn each_damaged_record_of_the_write_ahead_file_is_detected() {
     let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
     for turn in 0..5 {
-        raft.propose(register_with_check(&format!("node-{turn}"), turn)).await.unwrap().unwrap();
+        raft.propose(register_with_check(&format!("node-{turn}"), turn), Proposer::Agent)
+            .await
+            .unwrap()
+            .unwrap();
     }
     let (before, image) = (rows_as_text(&raft.catalog()), disk.image());
     disk.cut_power(&mut fastrand::Rng::with_seed(0));
@@ -67,7 +73,7 @@ async fn database_without_the_other_files_is_rejected_after_a_crash() {
     let folder = TempDir::new().unwrap();
     for node in ["ash", "birch"] {
         let (raft, copy) = (lead(settings(folder.path())).await, TempDir::new().unwrap());
-        raft.propose(register_with_check(node, 80)).await.unwrap().unwrap();
+        raft.propose(register_with_check(node, 80), Proposer::Agent).await.unwrap().unwrap();
         fs::copy(folder.path().join("log.redb"), copy.path().join("log.redb")).unwrap();
         let wal = fs::read(folder.path().join("log.wal")).unwrap();
         raft.stop().await;
@@ -92,9 +98,9 @@ async fn log_without_its_last_transaction_is_rejected() {
     let (disk, folder) = (Simulated::default(), TempDir::new().unwrap());
     let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
-    raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
+    raft.propose(register_with_check("ash", 80), Proposer::Agent).await.unwrap().unwrap();
     let older = disk.image();
-    raft.propose(register_with_check("birch", 80)).await.unwrap().unwrap();
+    raft.propose(register_with_check("birch", 80), Proposer::Agent).await.unwrap().unwrap();
     raft.stop().await;
     let Err(text) = open_on(&Simulated::from_image(older), &folder, 1 << 20, || u64::MAX).await else {
         panic!("a confirmed write is lost without an error")
@@ -108,7 +114,7 @@ async fn write_snapshots(settings: Settings, nodes: u16) -> Catalog {
     let write = async move {
         let raft = lead(settings).await;
         for turn in 0..200 {
-            raft.propose(register_with_check(&format!("node-{}", turn % nodes), turn))
+            raft.propose(register_with_check(&format!("node-{}", turn % nodes), turn), Proposer::Agent)
                 .await
                 .unwrap()
                 .unwrap();

@@ -74,7 +74,7 @@ pub async fn bootstrap(call: Call) -> Outcome {
         reset_index,
     };
     let command = Command::Acl(AclWrite::Bootstrap(bootstrap.into()));
-    let applied = call.api.cluster.require_server()?.propose_as_leader(command).await?;
+    let applied = call.api.cluster.require_server()?.propose_unchecked(command, None).await?;
     applied.map_err(|refusal| {
         let is_repeated = matches!(refusal, Refusal::Acl(AclRefusal::AlreadyBootstrapped(_)));
         let mut error = refused(refusal);

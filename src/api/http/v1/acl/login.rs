@@ -48,7 +48,12 @@ pub async fn logout(call: Call) -> Outcome {
         return Err(HttpError::new(StatusCode::FORBIDDEN, text));
     }
     let write = AclWrite::DeleteToken { accessor: token.accessor, caller: None };
-    call.api.cluster.require_server()?.propose_as_leader(Command::Acl(write)).await?.map_err(refused)?;
+    call.api
+        .cluster
+        .require_server()?
+        .propose_unchecked(Command::Acl(write), None)
+        .await?
+        .map_err(refused)?;
     Ok(Reply::flag(true))
 }
 

@@ -26,9 +26,8 @@ use super::{
 use crate::client::{Client, Request, Visibility};
 use lictor_agent::TestWatches;
 use lictor_api::http::{WatchTest, status::Status};
-use lictor_catalog::Subscribe;
 use lictor_cluster::{Cluster, Identity};
-use lictor_config::{Handler, Watch};
+use lictor_config::{Handler, Watch, WatchTarget};
 use lictor_io::{clock::now, driver::Driver, pace::SLOW, problems::Code, supervisor::Job};
 
 /// Maximum time for the program or the request of one message. The delivery has failed after that, and is retried.
@@ -56,7 +55,7 @@ pub(super) async fn run(context: &Context, watch: &Watch, client: &Client) {
             let status = client.read::<Status>(Request::get("/v1/agent/status").deadline(READ_TIMEOUT)).await;
             warn_if_hidden(&watch.target, client.visibility(), &mut visibility);
             let observation = match &status {
-                Ok(status) => Observation::of_status(status, &cluster.catalog()),
+                Ok(status) => Observation::of_status(status, &cluster.alias_targets().catalog()),
                 Err(error) => Observation::unreadable(error),
             };
             (observation, sender::duty(cluster, &id, status.as_ref().ok()))
@@ -94,12 +93,13 @@ async fn test(handler: Handler, json: String) -> WatchTest {
 }
 
 fn is_active(watch: &Watch, identity: &Identity) -> bool {
-    watch.target.is_status() && (identity.server || watch.target.is_status_on_client())
+    matches!(watch.target, WatchTarget::Status { is_on_client } if identity.server || is_on_client)
 }
 
 /// Returns whether a server responds to this client agent. It sends no request while its replica is current.
 async fn reaches_server(cluster: &Cluster, client: &Client) -> bool {
-    cluster.connected_until().is_some_and(|until| until.into_std() > now())
+    let until = cluster.client().and_then(|client| client.connected_until());
+    until.is_some_and(|until| until.into_std() > now())
         || client.ok(Request::get("/v1/status/leader").deadline(SLOW)).await.is_ok()
 }
 
@@ -108,7 +108,7 @@ async fn send_due(tracker: &mut Tracker, cluster: &Cluster, handler: &Handler, d
     if let Some(changes) = tracker.due(now()) {
         let identity = cluster.identity();
         let json = message::of_changes(&identity.datacenter, &identity.node_name, &changes);
-        match deliver(handler, json, cluster.catalog().index().max(1)).await {
+        match deliver(handler, json, cluster.alias_targets().catalog().index().max(1)).await {
             Ok(()) => {
                 tracing::info!(receiver = %handler, "a status watch has sent a message");
                 tracker.delivered(now());
