@@ -70,8 +70,8 @@ pub use access::{
 pub use access::{PolicyTemplate, TemplatedPolicy};
 pub use ca::{CaRoot, CaRoots, CaSettings, CaState, Intermediate, KeyKind, SetCa};
 pub use command::apply::{
-    Answer, Applied, COMMAND_VERSION, COMMAND_VERSION_MIN, Changes, Command, RESTORED_SERF_HEALTH, Refusal,
-    Register, Reply, SERF_HEALTH, Tables, Target, Topic,
+    Answer, Applied, COMMAND_VERSION, COMMAND_VERSION_MIN, Changes, Command, PREVIOUS_COMMAND_VERSION,
+    RESTORED_SERF_HEALTH, Refusal, Register, Reply, SERF_HEALTH, Tables, Target, Topic,
 };
 pub use command::restore::{Restore, RestoreRule};
 pub use command::txn::{KvOp, Op, OpError, OpResult, RowVerb};

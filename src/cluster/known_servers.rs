@@ -105,7 +105,7 @@ pub async fn follow_servers(cluster: Arc<Cluster>) {
             let addresses: HashSet<SocketAddr> = present.map(|member| member.address).collect();
             server.lanes.retain(|address| addresses.contains(&address));
         } else {
-            // Servers of earlier versions send their ID only with the replica.
+            // A stored replica has the ID before gossip shows a server.
             let before = choice.affiliation.id.or_else(|| cluster.replica()?.catalog().datacenter_id());
             choice.affiliation.id = before;
             next_update = choice.update(&known, now());
@@ -189,7 +189,7 @@ impl Cluster {
         self.other_servers(&self.server_view.get())
     }
 
-    /// Returns whether gossip shows a living server with a leader. One of 0.3.0 only announces after 30 s that it is cut off.
+    /// Returns whether gossip shows a living server with a leader.
     pub fn has_leader_in_gossip(&self) -> bool {
         self.server_view.get().values().any(|server| {
             let is_running = matches!(Presence::of(&server.tags), None | Some(Presence::Running));

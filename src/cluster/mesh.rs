@@ -33,13 +33,6 @@ impl Cluster {
         self.default_intention_policy.get().copied().flatten().unwrap_or_else(|| self.default_acl_policy())
     }
 
-    /// Returns whether only `default_intention_policy` denies connections by default. Agents before 0.4.0 lack that key.
-    pub(super) fn denies_only_by_intention_policy(&self) -> bool {
-        self.is_mesh_enabled()
-            && self.default_intention_policy() == DefaultPolicy::Deny
-            && self.default_acl_policy() == DefaultPolicy::Allow
-    }
-
     fn default_acl_policy(&self) -> DefaultPolicy {
         self.acls().map_or(DefaultPolicy::Allow, |acls| acls.settings().default_policy)
     }

@@ -152,7 +152,7 @@ impl OwnRequest {
             return Ok(response);
         }
         let text = String::from_utf8_lossy(&response.body).into_owned();
-        let kind = ErrorKind::received(response.header(ErrorKind::HEADER), &text);
+        let kind = ErrorKind::received(response.header(ErrorKind::HEADER));
         Err(RequestError { status, kind, text, is_response: true })
     }
 }

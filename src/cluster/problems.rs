@@ -42,6 +42,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const CATALOG_AGE_MAX: Duration = Duration::from_secs(10);
 /// Age from which the replica of another datacenter lags. Its servers confirm it at least every 10 s.
 const REPLICA_AGE_MAX: Duration = Duration::from_secs(25);
+/// Time for which a refused export of the ACLs is reported. The other datacenter repeats its request within 15 s.
+const REFUSAL_AGE_MAX: Duration = Duration::from_secs(45);
 /// Time after a backlog for which its largest writer is named.
 const WRITER_AGE_MAX: Duration = Duration::from_secs(20);
 
@@ -74,6 +76,9 @@ fn shared(cluster: &Cluster) -> Vec<Problem> {
     }
     if tls.is_some_and(|tls| tls.is_clock_behind()) {
         problems.push(Problem::new(Code::ClockBehind, node));
+    }
+    if lock(&cluster.export_refused_at).is_some_and(|at| at.elapsed() < REFUSAL_AGE_MAX) {
+        problems.push(Problem::new(Code::AclsNotExported, node));
     }
     let stall = cluster.raft().and_then(|raft| raft.stall());
     let is_overloaded = || of_overloaded_servers(cluster).iter().any(|problem| problem.node == *node);
@@ -113,7 +118,6 @@ pub fn own(cluster: &Cluster) -> Vec<Problem> {
     }
     problems.extend(of_overloaded_servers(cluster));
     problems.extend(of_cut_off_hosts(cluster));
-    problems.extend(of_agents_without_intention_policy(cluster));
     let ignored = lock(&cluster.ignored_keys).join(", ");
     if !ignored.is_empty() {
         let text =
@@ -202,16 +206,6 @@ fn of_cut_off_hosts(cluster: &Cluster) -> Vec<Problem> {
     shorten(&problems)
 }
 
-/// Returns the problems of the first agents that are too old for the `default_intention_policy` of this one.
-fn of_agents_without_intention_policy(cluster: &Cluster) -> Vec<Problem> {
-    if !cluster.denies_only_by_intention_policy() {
-        return Vec::new();
-    }
-    let members = cluster.members().borrow().clone();
-    let older = members.values().filter(|member| member.status.is_present() && member.is_before_0_4());
-    shorten(&Vec::from_iter(older.map(|member| Problem::new(Code::IntentionPolicyUnknown, &member.name))))
-}
-
 /// Returns the problem that nodes from a snapshot of Consul have no agent yet. It names the first of them.
 fn of_awaited_agents(catalog: &Catalog) -> Option<Problem> {
     let is_restored = |check: &Arc<Check>| *check.id == *RESTORED_SERF_HEALTH;
@@ -273,7 +267,7 @@ pub async fn report(cluster: Arc<Cluster>, further: impl Fn() -> Vec<Problem>) {
             continue;
         }
         let report = ProblemReport { node: node.clone(), node_id, problems: problems.clone() };
-        // A server forgets a report that is not repeated, and one of an older version accepts none.
+        // A server forgets a report that is not repeated.
         let _is_accepted = match cluster.server() {
             Some(server) => server.receive_problems(report).is_ok(),
             None => cluster.rpc.problems(&report).await.is_ok(),

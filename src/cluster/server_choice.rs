@@ -55,7 +55,7 @@ impl ServerChoice {
         let preference = |(id, count): &(Uuid, usize)| (Some(*id) != foreign_id, *count);
         let together = self.together.take();
         let (other, _) = others.into_iter().max_by_key(preference)?;
-        // Servers of earlier versions have no tag.
+        // A server without data has no tag.
         let is_own =
             |it: &&&Member| own.is_some() && (announced_id(it) == own || it.tag(DATACENTER_ID).is_none());
         let has_own = |status| servers.iter().filter(is_own).any(|it| it.status == status);
@@ -81,7 +81,7 @@ impl ServerChoice {
     }
 }
 
-/// Returns the ID of a server's datacenter. `None` if it has no data yet, or runs an earlier version.
+/// Returns the ID of a server's datacenter. `None` if it has no data yet.
 pub fn announced_id(member: &Member) -> Option<Uuid> {
     member.tag(DATACENTER_ID).filter(|_| member.is_server())?.parse().ok()
 }
@@ -138,7 +138,7 @@ mod tests {
     fn client_agent_stays_with_its_servers_while_one_lives() {
         check("a new agent follows most servers", &[(9, "new old", 0), (0, "1 2 1", 1)]);
         check("a minority", &[(9, "1", 1), (999, "1 2 2 2", 1)]);
-        check("an earlier version", &[(9, "1", 1), (999, "old 2", 1)]);
+        check("a server without data", &[(9, "1", 1), (999, "old 2", 1)]);
         check("a restart", &[(9, "1 2 1", 1), (0, "restart", 1), (2, "2", 1), (999, "1 2", 1)]);
     }
 

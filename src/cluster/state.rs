@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex, OnceLock},
 };
 
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use super::{
     admission::Admission,
@@ -52,6 +52,8 @@ pub struct Cluster {
     pub(super) ignored_keys: Mutex<Vec<String>>,
     /// The hosts that report health by gossip, because they have no contact with the leader.
     pub(super) cut_off_hosts: Mutex<Vec<Text>>,
+    /// When this server has last refused to export the ACLs to a datacenter with older servers.
+    pub(super) export_refused_at: Mutex<Option<Instant>>,
 }
 
 pub(super) enum Role {
@@ -67,6 +69,11 @@ impl Cluster {
     /// Sets the keys of the ignored security settings, which are reported as problems.
     pub fn set_ignored_keys(&self, keys: Vec<String>) {
         *lictor_io::mutex::lock(&self.ignored_keys) = keys;
+    }
+
+    /// Records that another datacenter is too old for an export of the ACLs. That is reported as a problem.
+    pub fn record_refused_export(&self) {
+        *lictor_io::mutex::lock(&self.export_refused_at) = Some(Instant::now());
     }
 
     /// Sets the hosts that report health by gossip although there is a leader. They are reported as problems.

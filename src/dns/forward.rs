@@ -110,8 +110,6 @@ pub struct ForwardedResponse {
     pub name_exists: bool,
     /// Whether the response is NXDOMAIN because the catalog does not have the queried name.
     pub name_is_missing: bool,
-    /// Whether the response comes from the target of the query. Older servers ignore that.
-    pub is_of_target: bool,
 }
 
 /// An answer with host names that recursors must resolve.
@@ -126,7 +124,6 @@ pub struct PartialAnswer {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct SentPart {
-    /// An older server sends none.
     part: Option<Part>,
 }
 
@@ -372,7 +369,6 @@ impl ForwardHandler {
         Ok(LocalResult::Response(ForwardedResponse {
             unsure: reverse_without_ptr.is_some(),
             name_exists: reverse_without_ptr == Some(true),
-            is_of_target: query.target.is_some(),
             ..response
         }))
     }
@@ -452,13 +448,10 @@ async fn ask_in_order(
     let mut otherwise = Ok(None);
     for (at, datacenter) in failover.datacenters.iter().enumerate() {
         let (datacenter, prepared_query) = (datacenter.clone(), failover.query.clone());
-        let (target, has_target) = (failover.targets.get(at).cloned(), at < failover.targets.len());
+        let target = failover.targets.get(at).cloned();
         let error =
             match forwarder.ask(ForwardedQuery { datacenter, prepared_query, target, ..query.clone() }).await
             {
-                Ok(response) if has_target && !response.is_of_target => {
-                    ForwardError::Failed("its version of lictor has no traffic rules".into())
-                }
                 Ok(response) if response.has_instances() => return Ok(Some(response)),
                 Ok(response) if response.code() == Some(Rcode::NxDomain as u8) => continue,
                 Ok(_) => ForwardError::Failed("its response is an error".into()),

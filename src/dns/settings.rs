@@ -99,10 +99,10 @@ pub struct Settings {
     #[serde(skip)]
     pub is_client_elsewhere: bool,
     /// Whether an instance with an IPv4 and an IPv6 address has a single SRV record, whose target has both. An agent
-    /// sets this only in the queries for its gRPC clients. Older servers ignore it.
+    /// sets this only in the queries for its gRPC clients.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub joins_families: bool,
-    /// Set if the agent asks only for the instances of one datacenter, which it merges with others. Older servers ignore it.
+    /// Set if the agent asks only for the instances of one datacenter, which it merges with others.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub part: Option<PartKind>,
     /// Whether a client agent answers from its replica. Otherwise it forwards all queries for names in it.

@@ -56,7 +56,7 @@ impl Member {
     /// The tag that a server has while it lacks a leader.
     pub const NO_LEADER_TAG: &str = "lictor_no_leader";
 
-    /// Returns whether this server has had no leader that can commit for some seconds. Servers of 0.3.0 do not announce that.
+    /// Returns whether this server has had no leader that can commit for some seconds.
     pub fn announces_no_leader(&self) -> bool {
         self.is_server() && self.tags.contains_key(Member::NO_LEADER_TAG)
     }
@@ -72,13 +72,6 @@ impl Member {
 
     pub fn is_server(&self) -> bool {
         is_server(&self.tags)
-    }
-
-    /// Returns whether this member runs a version of lictor before 0.4.0.
-    pub fn is_before_0_4(&self) -> bool {
-        let is_old =
-            |version: &Text| ["0.0.", "0.1.", "0.2.", "0.3."].iter().any(|start| version.starts_with(start));
-        self.tag("lictor").is_none_or(is_old)
     }
 
     /// Returns the address at which a server receives RPCs.

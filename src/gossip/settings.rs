@@ -41,7 +41,7 @@ pub enum Kind {
 }
 
 /// Name of the tag with the ID of a server's datacenter. In a [`Kind::Lan`] pool, it is empty while the server has
-/// no data, and servers of earlier versions lack it.
+/// no data.
 pub const DATACENTER_ID: &str = "dc_id";
 
 /// State of a pool that was saved by the previous run of this agent.

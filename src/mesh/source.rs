@@ -43,7 +43,7 @@ pub struct Update {
     pub token_expires_secs: Option<i64>,
     /// Whether the catalog does not have the requested proxy.
     pub is_missing: bool,
-    /// `None` for a prepared query, and if the server has an earlier version.
+    /// `None` for a prepared query.
     pub origin: Option<Origin>,
 }
 

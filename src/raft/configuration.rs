@@ -12,7 +12,7 @@ use super::{
     peer::VersionedPeer,
     storage::disk_space::Space,
 };
-use lictor_catalog::{COMMAND_VERSION, RestoreRule, Subscribe};
+use lictor_catalog::COMMAND_VERSION;
 use lictor_rpc::Lane;
 
 /// A server in the Raft configuration.
@@ -113,17 +113,12 @@ impl Raft {
         })
     }
 
-    /// Changes the configuration, and returns when a majority has confirmed it.
+    /// Changes the configuration, and returns when a majority has confirmed it. A server that is added or updated also gets
+    /// this command version. With `None`, its stored version remains.
     ///
     /// # Errors
     /// If this server does not lead, or the change was not confirmed in time. It may still happen then.
-    pub async fn change_configuration(&self, change: Change) -> Result<(), String> {
-        self.change_with_version(change, None).await
-    }
-
-    /// Changes the configuration like [`Raft::change_configuration`]. A server that is added or updated also gets this
-    /// command version. With `None`, its stored version remains.
-    pub fn change_with_version(
+    pub fn change_configuration(
         &self,
         change: Change,
         command_version: Option<u32>,
@@ -162,22 +157,6 @@ impl Raft {
             // openraft sends no snapshot while the log still begins with the first entry.
             drop(self.consensus.trigger().purge_log(0).await);
         }
-    }
-
-    /// Prepares for a server with this command version. If it could not read the last command of a restore, a snapshot replaces
-    /// the log.
-    pub async fn prepare_for_version(&self, version: Option<u32>) {
-        if version >= Some(RestoreRule::VERSION) || self.catalog().indexes().restore == 0 {
-            return;
-        }
-        let mut metrics = self.consensus.data_metrics();
-        let applied = metrics.borrow().last_applied;
-        let replace_log = async {
-            self.consensus.trigger().snapshot().await.ok()?;
-            metrics.wait_for(|metrics| metrics.snapshot >= applied).await.ok()?;
-            self.consensus.trigger().purge_log(applied?.index).await.ok()
-        };
-        let _compaction_does_it_later = timeout(SNAPSHOT_WAIT, replace_log).await;
     }
 
     /// Completes a change of the voters that a former leader has started. Until then, decisions need a majority of the

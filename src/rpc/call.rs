@@ -39,8 +39,8 @@ use super::{
     grpc_call::{ping, streaming, unary},
     message::{
         CoordinateRequest, Description, DnsRequest, DnsResponse, Empty, FollowRequest, FollowResponse,
-        NodeRequest, Pending, ProposeRequest, ProposeResponse, Report, ServerIdentity, SignRequest,
-        SignResponse, StreamList, TokenRequest, TokenResponse,
+        NodeRequest, Pending, ProposeRequest, ProposeResponse, ServerIdentity, SignRequest, SignResponse,
+        StreamList, TokenRequest, TokenResponse,
     },
     probe::{ProbeRequest, ProbeResponse},
     problem::ProblemReport,
@@ -186,7 +186,7 @@ impl Client {
     }
 
     /// Sets the ID of the datacenter whose servers may send a replica. The list of servers alone does not ensure this,
-    /// because gossip reports the ID of a server late, and not at all for earlier versions.
+    /// because gossip reports the ID of a server late.
     pub fn expect_datacenter(&self, id: Option<uuid::Uuid>) {
         self.shared.expected_datacenter.store(id.map(Arc::new));
     }
@@ -277,17 +277,6 @@ impl Client {
         known: &'a Bytes,
         token: Secret,
     ) -> BoxFuture<'a, Result<Option<Rows>, CallError>> {
-        Box::pin(async move { Ok(self.node_and_version(node, known, token).await?.0) })
-    }
-
-    /// Works like [`Client::node`]. Also returns the newest version of commands that all servers understand, or 0 if
-    /// the server is too old to say so.
-    pub fn node_and_version<'a>(
-        &'a self,
-        node: &'a Text,
-        known: &'a Bytes,
-        token: Secret,
-    ) -> BoxFuture<'a, Result<(Option<Rows>, u32), CallError>> {
         Box::pin(async move {
             let request =
                 NodeRequest { node: node.clone(), known: known.clone(), token, wants_sessions: false };
@@ -366,13 +355,6 @@ impl Client {
     pub fn describe(&self, address: SocketAddr) -> BoxFuture<'_, Result<Description, CallError>> {
         Box::pin(
             async move { self.at(address).unary(dispatch::DESCRIBE, Kind::Read, PEER_WAIT, &Empty {}).await },
-        )
-    }
-
-    /// Asks the server at this address for its clock and its load.
-    pub fn report(&self, address: SocketAddr) -> BoxFuture<'_, Result<Report, CallError>> {
-        Box::pin(
-            async move { self.at(address).unary(dispatch::REPORT, Kind::Read, PEER_WAIT, &Empty {}).await },
         )
     }
 
@@ -659,15 +641,15 @@ fn no_response() -> CallError {
     CallError::Broken("the server does not respond".into())
 }
 
-async fn rows(sender: Sender, request: NodeRequest) -> Result<(Option<Rows>, u32), Status> {
+async fn rows(sender: Sender, request: NodeRequest) -> Result<Option<Rows>, Status> {
     let request = tokio_stream::once(encode(&request)?);
     let mut parts = streaming(sender, dispatch::NODE, request).await?;
-    let (mut rows, mut count, mut version) = (Rows::default(), 0, 0);
+    let mut rows = Rows::default();
+    let mut count = 0;
     while let Some(part) = parts.message().await? {
         let part: NodeResponse = decode(&part)?;
-        version = part.command_version;
         if part.same {
-            return Ok((None, version));
+            return Ok(None);
         }
         count += part.checks.len() + part.services.len();
         if count > ROWS_MAX {
@@ -677,7 +659,7 @@ async fn rows(sender: Sender, request: NodeRequest) -> Result<(Option<Rows>, u32
         }
         part.add_to(&mut rows);
     }
-    Ok((Some(rows), version))
+    Ok(Some(rows))
 }
 
 async fn session_checks(sender: Sender, request: NodeRequest) -> Result<Option<Vec<Text>>, Status> {

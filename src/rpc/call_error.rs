@@ -83,7 +83,7 @@ impl From<Status> for CallError {
             Code::PermissionDenied => CallError::Denied(status.message().into()),
             Code::Aborted | Code::OutOfRange | Code::DataLoss | Code::Unimplemented => {
                 let name = status.metadata().get(ErrorKind::HEADER).and_then(|name| name.to_str().ok());
-                match ErrorKind::received(name, status.message()) {
+                match ErrorKind::received(name) {
                     // The code has already said that the token was not rejected.
                     kind if kind == ErrorKind::Other || kind.is_forbidden() => {
                         CallError::Refused(status.message().into())

@@ -32,6 +32,7 @@ use super::{
     },
     rows::{NodeResponse, Rows},
 };
+use lictor_catalog::COMMAND_VERSION;
 use lictor_io::task::SpawnBoxed;
 
 /// Does nothing. The response shows that the server's process runs.
@@ -51,7 +52,6 @@ pub const SHARE_NAMES: &str = "/lictor.agents.v1/ShareNames";
 pub const LINK: &str = "/lictor.agents.v1/Link";
 pub const PROBE: &str = "/lictor.agents.v1/Probe";
 pub const PROBLEMS: &str = "/lictor.agents.v1/Problems";
-pub const REPORT: &str = "/lictor.agents.v1/Report";
 pub const FOLLOW: &str = "/lictor.agents.v1/FollowBootstrap";
 
 /// A response of several messages. It is a type of its own because tonic needs one without lifetimes.
@@ -77,10 +77,9 @@ pub fn answer(
     request: Request<Incoming>,
     tasks: &TaskTracker,
 ) -> Pending<Response<Body>> {
-    if let Err(reason) = permission.check(matches!(
-        request.uri().path(),
-        DESCRIBE | EVENTS | FOLLOW | PROBE | REPORT | SHARE_NAMES | STREAMS
-    )) {
+    if let Err(reason) = permission
+        .check(matches!(request.uri().path(), DESCRIBE | EVENTS | FOLLOW | PROBE | SHARE_NAMES | STREAMS))
+    {
         return Box::pin(std::future::ready(Status::permission_denied(reason).into_http()));
     }
     if let Err(status) = check_datacenter(&*handler, &request) {
@@ -110,7 +109,6 @@ pub fn answer(
         SIGN => unary(request, move |request| handler.clone().sign(request)),
         DESCRIBE => unary(request, move |Empty {}| handler.clone().describe()),
         FOLLOW => unary(request, move |request| handler.clone().follow(request)),
-        REPORT => unary(request, move |Empty {}| Box::pin(std::future::ready(Ok(handler.report())))),
         STREAMS => unary(request, move |known: StreamList| {
             Box::pin(std::future::ready(Ok(handler.proxy_streams(known.version))))
         }),
@@ -201,7 +199,6 @@ fn grpc() -> Grpc<Encoded> {
 /// Sends the rows of a node, or reports that their digest equals the client's.
 async fn node(handler: Arc<dyn Handler>, request: Bytes) -> Result<Parts, Status> {
     let NodeRequest { node, known, token, wants_sessions } = decode(&request)?;
-    let command_version = handler.command_version();
     let entry = handler.clone().node(node.clone(), token.clone()).await?;
     let parts = match Rows::digest(entry.as_deref()) == known {
         _ if wants_sessions => {
@@ -211,7 +208,8 @@ async fn node(handler: Arc<dyn Handler>, request: Bytes) -> Result<Parts, Status
         true => vec![NodeResponse { same: true, ..NodeResponse::default() }],
         false => Rows::parts(entry.as_deref()),
     };
-    let parts = parts.into_iter().map(move |part| encode(&NodeResponse { command_version, ..part }));
+    let parts =
+        parts.into_iter().map(move |part| encode(&NodeResponse { command_version: COMMAND_VERSION, ..part }));
     Ok(Parts(Box::pin(tokio_stream::iter(parts))))
 }
 

@@ -50,8 +50,7 @@ pub struct EnrollRequest {
     pub token: Secret,
 }
 
-/// The request of a connection. An [`EnrollRequest`] has the same encoding. Released servers ignore `rights`, and
-/// reject the empty signing request.
+/// The request of a connection. An [`EnrollRequest`] has the same encoding.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Request {
@@ -197,7 +196,7 @@ async fn exchange_on(mut stream: Stream, request: Vec<u8>, server: SocketAddr) -
         Ok(Some(Frame { kind, content })) if kind <= frame::FORBIDDEN && !content.is_empty() => {
             Err(String::from_utf8_lossy(&content).into_owned())
         }
-        _ => Err(format!("the server {server} did not respond; it may have an older version")),
+        _ => Err(format!("the server {server} did not respond")),
     }
 }
 

@@ -48,21 +48,6 @@ const NAMES: [(ErrorKind, &str); 13] = [
     (ErrorKind::Other, "other"),
 ];
 
-/// Parts of the texts of released agents, which send no kind. The first one that a text contains decides.
-const RELEASED_TEXTS: [(&str, ErrorKind); 11] = [
-    ("must be bootstrapped", ErrorKind::NotBootstrapped),
-    ("Permission denied", ErrorKind::Denied),
-    ("ACL not found: auth method", ErrorKind::UnknownAuthMethod),
-    ("ACL not found", ErrorKind::UnknownToken),
-    ("CA has not finished", ErrorKind::NotReady),
-    ("the primary datacenter does not respond", ErrorKind::NotReady),
-    ("index is stale", ErrorKind::StaleIndex),
-    ("missing jwt", ErrorKind::InvalidCredentials),
-    ("parsing token", ErrorKind::InvalidCredentials),
-    ("claim", ErrorKind::InvalidCredentials),
-    ("signature", ErrorKind::InvalidCredentials),
-];
-
 impl ErrorKind {
     /// Name of the HTTP header and of the RPC metadata.
     pub const HEADER: &str = "x-lictor-error";
@@ -71,14 +56,9 @@ impl ErrorKind {
         NAMES.iter().find(|(kind, _)| *kind == self).map_or("other", |(_, name)| name)
     }
 
-    /// Returns the kind of a received error. `name` is the value of [`ErrorKind::HEADER`]. Only without it does the
-    /// text decide.
-    pub fn received(name: Option<&str>, text: &str) -> ErrorKind {
-        let kind = match name {
-            Some(name) => NAMES.iter().find(|(_, known)| *known == name).map(|(kind, _)| *kind),
-            None => RELEASED_TEXTS.iter().find(|(part, _)| text.contains(part)).map(|(_, kind)| *kind),
-        };
-        kind.unwrap_or(ErrorKind::Other)
+    /// Returns the kind of a received error. `name` is the value of [`ErrorKind::HEADER`].
+    pub fn received(name: Option<&str>) -> ErrorKind {
+        NAMES.iter().find(|(_, known)| Some(*known) == name).map_or(ErrorKind::Other, |(kind, _)| *kind)
     }
 
     /// Returns whether the token or the login was rejected. Such errors have the HTTP status 403.
@@ -113,12 +93,11 @@ mod tests {
     use crate::{CallError, Failure};
 
     #[test]
-    fn text_decides_only_if_the_sender_names_no_kind() {
+    fn text_decides_nothing() {
         let text = "CA has not finished initializing";
-        assert_eq!(ErrorKind::received(None, text), ErrorKind::NotReady);
-        assert_eq!(ErrorKind::received(Some("other"), text), ErrorKind::Other);
-        assert_eq!(ErrorKind::received(Some("of-a-newer-version"), text), ErrorKind::Other);
-        assert_eq!(CallError::from(Status::aborted(text)).kind(), ErrorKind::NotReady);
+        assert_eq!(ErrorKind::received(None), ErrorKind::Other);
+        assert_eq!(ErrorKind::received(Some("of-a-newer-version")), ErrorKind::Other);
+        assert_eq!(CallError::from(Status::aborted(text)).kind(), ErrorKind::Other);
         assert_eq!(
             CallError::from(Status::from(Failure::Other(text.into()))),
             CallError::Refused(text.into())
@@ -136,7 +115,7 @@ mod tests {
     #[test]
     fn kind_crosses_rpc_beside_any_text() {
         for (kind, name) in NAMES {
-            assert_eq!(ErrorKind::received(Some(name), ""), kind);
+            assert_eq!(ErrorKind::received(Some(name)), kind);
             let received = CallError::from(Status::from(Failure::WithKind(kind, "reworded".into())));
             assert_eq!(received.kind().is_forbidden(), kind.is_forbidden(), "a server may pass {kind:?} on");
             match kind {

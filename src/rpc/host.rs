@@ -29,7 +29,7 @@ pub enum HostAction {
     /// Asks for the authorities of the servers, which the sender compares with the digest in its invitation.
     Authorities,
     /// Spends a use of the invitation with this secret. The host chooses the secret of its token, so that it can repeat
-    /// the request. A host with 0.1.0 sends no `agent`.
+    /// the request. A request without `agent` is refused.
     Join {
         invitation: Uuid,
         node: Text,
@@ -38,27 +38,43 @@ pub enum HostAction {
         agent: Option<HostAgent>,
     },
     /// Takes a join back, because the host has failed to start.
-    Withdraw { token: Secret },
+    Withdraw {
+        token: Secret,
+    },
     /// Asks for a certificate for the key in a signing request.
-    Sign { token: Secret, request: String, node: Text, is_server: bool },
+    Sign {
+        token: Secret,
+        request: String,
+        node: Text,
+        is_server: bool,
+    },
     /// Asks a server of the host's datacenter for the [`Standing`] of the agent at `address`. An agent that is known to
     /// be a copy sets `is_copy`, and repeats the request so that the servers keep reporting it. The address is
-    /// unspecified if no agent runs. Since 0.2.0.
-    Standing { token: Secret, node_id: Uuid, address: IpAddr, is_copy: bool },
-    /// Removes the host that has this token. Since 0.2.0.
-    Leave { token: Secret },
-    /// Asks which servers of this datacenter were removed. Since 0.2.0.
-    RemovedServers,
-    /// Since 0.2.0.
+    /// unspecified if no agent runs.
+    Standing {
+        token: Secret,
+        node_id: Uuid,
+        address: IpAddr,
+        is_copy: bool,
+    },
+    /// Removes the host that has this token.
+    Leave {
+        token: Secret,
+    },
     Secrets(Box<SecretsRequest>),
-    /// Changes the stored gossip keys. Only a server may send this. Since 0.2.0.
+    /// Changes the stored gossip keys. Only a server may send this.
     Keyring(KeyringChange),
-    /// Asks for a certificate for HTTPS. Since 0.2.0.
+    /// Asks for a certificate for HTTPS.
     SignHttps(Box<HttpsRequest>),
-    /// Asks for which hosts the invitation with this ID is. Only a host that has joined may ask. Since 0.3.0.
-    DescribeInvitation { token: Secret, id: Uuid },
-    /// Asks the leader for the ID of its datacenter. A server adds its own port, so that the leader can ask back. Since 0.4.0.
-    Identify { server_port: Option<u16> },
+    /// Asks for which hosts the invitation with this ID is. Only a host that has joined may ask.
+    DescribeInvitation {
+        token: Secret,
+        id: Uuid,
+    },
+    /// Asks the leader for the ID of its datacenter. A server adds its own port, so that the leader can ask back.
+    Identify {
+        server_port: Option<u16>,
+    },
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -89,7 +105,7 @@ pub struct HostOrigin {
     pub datacenter: Text,
     /// Whether that datacenter has a node with the requested name.
     pub is_name_taken: bool,
-    /// Whether another agent of that datacenter has the address. Since 0.2.0.
+    /// Whether another agent of that datacenter has the address.
     #[serde(default)]
     pub is_address_shared: bool,
 }
@@ -102,10 +118,8 @@ pub enum HostResponse {
     /// The host is removed, after `Withdraw` or `Leave`.
     Withdrawn,
     Standing(Standing),
-    /// The accessor IDs in their certificates.
-    RemovedServers(BTreeSet<Uuid>),
     Secrets(Box<SecretsResponse>),
-    /// The response to a request for secrets that also asks for the standing or the removed servers. Since 0.4.0.
+    /// The response to a request for secrets that also asks for the standing or the removed servers.
     Status(Box<HostStatus>),
     /// The servers have not stored the key of this host. Its token may be able to register it.
     UnknownKey,
@@ -143,7 +157,7 @@ pub struct Joined {
     pub servers: Vec<SocketAddr>,
     /// Gossip addresses of the servers in the primary datacenter, for the servers of other datacenters.
     pub primary_servers: Vec<SocketAddr>,
-    /// Whether the servers sign certificates for HTTPS. Since 0.2.0.
+    /// Whether the servers sign certificates for HTTPS.
     pub signs_https: bool,
 }
 

@@ -27,14 +27,14 @@ pub struct SecretsRequest {
     pub number: u64,
     /// Whether the host needs a new credential.
     pub needs_credential: bool,
-    /// The version that a client agent has completed in a rotation. Such a request is only a report, but 0.2.0 ignores that.
+    /// The version that a client agent has completed in a rotation. Such a request is only a report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub completed: Option<u64>,
-    /// Asks for the [`Standing`] of the agent, too. Since 0.4.0.
+    /// Asks for the [`Standing`] of the agent, too.
     pub inquiry: Option<Inquiry>,
-    /// Whether the host asks for the removed servers, too. Since 0.4.0.
+    /// Whether the host asks for the removed servers, too.
     pub needs_removed_servers: bool,
-    /// Whether the host needs only the removed servers. All hosts ask for them at once, so that must be cheap. Since 0.4.0.
+    /// Whether the host needs only the removed servers. All hosts ask for them at once, so that must be cheap.
     pub skips_secrets: bool,
 }
 
@@ -108,15 +108,15 @@ pub struct HostSecrets {
     pub client_keys: BTreeSet<Uuid>,
     /// What the servers have stored about the agent.
     pub agent: Option<HostAgent>,
-    /// Whether the servers remove the host once it is gone. Those before 0.3.0 do not say it.
+    /// Whether the servers remove the host once it is gone. `None` in secrets that a release before 0.3.0 has stored.
     pub is_ephemeral: Option<bool>,
-    /// The ID of the primary datacenter that has issued these secrets. Since 0.4.0.
+    /// The ID of the primary datacenter that has issued these secrets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub primary_id: Option<Uuid>,
-    /// The version in the primary datacenter, if a secondary one has issued these secrets from its copy. Since 0.4.0.
+    /// The version in the primary datacenter, if a secondary one has issued these secrets from its copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub primary_number: Option<u64>,
-    /// The primary role, once an operator has moved it. Since 0.4.0.
+    /// The primary role, once an operator has moved it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<PrimaryRole>,
 }
@@ -130,11 +130,11 @@ pub struct SecretsResponse {
     pub member: Option<SocketAddr>,
     /// How far that server has changed to these keys in that pool.
     pub step: KeyStep,
-    /// The name of that server's datacenter. Since 0.4.0.
+    /// The name of that server's datacenter.
     pub datacenter: Option<Text>,
-    /// The ID of that server's datacenter, if the host is in the same one. Since 0.4.0.
+    /// The ID of that server's datacenter, if the host is in the same one.
     pub datacenter_id: Option<Uuid>,
-    /// Whether these servers were restored, have seen the original ones, and have not been ordered to take over. Since 0.4.0.
+    /// Whether these servers were restored, have seen the original ones, and have not been ordered to take over.
     pub is_on_hold: bool,
 }
 

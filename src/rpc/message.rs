@@ -24,8 +24,8 @@ use super::{
     write_event::SharedEvents,
 };
 use lictor_catalog::{
-    AclRefusal, AclRow, COMMAND_VERSION, CaRoots, Command, Denied, DnsTarget, NodeCoordinate, NodeEntry,
-    Query, Reply, Secret, Text, TokenError,
+    AclRefusal, AclRow, CaRoots, Command, Denied, DnsTarget, NodeCoordinate, NodeEntry, Query, Reply, Secret,
+    Text, TokenError,
 };
 use lictor_io::threads::Executor;
 
@@ -66,11 +66,6 @@ pub trait Handler: Send + Sync + 'static {
     /// Returns the IDs of the checks on which the sessions of a node depend. `None` unless the token may write the node.
     fn session_checks(self: Arc<Self>, _node: Text, _token: Secret) -> Pending<Option<Vec<Text>>> {
         Box::pin(async { None })
-    }
-
-    /// Returns the newest version of commands that all servers understand.
-    fn command_version(&self) -> u32 {
-        COMMAND_VERSION
     }
 
     /// Proposes a command to Raft and returns the result of applying it.
@@ -143,11 +138,6 @@ pub trait Handler: Send + Sync + 'static {
     /// Receives the problems of a client agent.
     fn problems(&self, _report: ProblemReport) -> Result<(), Failure> {
         Ok(())
-    }
-
-    /// Returns the clock and the load of this server.
-    fn report(&self) -> Report {
-        Report::default()
     }
 
     /// Sends a replica, and then its changes, until the receiver is dropped.
@@ -343,7 +333,7 @@ pub struct DnsResponse {
     /// Whether the response is NXDOMAIN because the catalog does not have the queried name. The fallback of the
     /// forwarding agent may have it.
     pub name_is_missing: bool,
-    /// Whether the response comes from the target of the request. Older servers ignore that.
+    /// Whether the request has a target. An agent of 0.4.0 discards the response for a target without this.
     pub is_of_target: bool,
 }
 
@@ -375,9 +365,8 @@ pub struct Description {
     pub failure_tolerance: usize,
     /// Its own problems and those of its client agents. The leader adds those of the other servers.
     pub problems: Vec<Problem>,
-    /// `None` before 0.4.0, which sends it only on a separate request.
-    pub report: Option<Report>,
-    /// Time for which no member has responded to its gossip. 0 before 0.4.0.
+    pub report: Report,
+    /// Time for which no member has responded to its gossip.
     pub gossip_silence_millis: u64,
 }
 
@@ -400,8 +389,8 @@ pub struct Report {
     pub has_leader: bool,
     /// Number of proxies without an agent that have a stream to it. `None` if it has no gRPC port.
     pub proxies: Option<usize>,
-    /// A digest of its block `lictor.external_checks`. `None` before 0.3.0.
-    pub external_checks: Option<u32>,
+    /// A digest of its block `lictor.external_checks`.
+    pub external_checks: u32,
 }
 
 /// Asks a server to take part in a new datacenter.

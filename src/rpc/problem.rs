@@ -13,7 +13,7 @@ use lictor_io::problems::{Code, Kind};
 pub struct Problem {
     /// A label of the metric `lictor.problems`.
     pub kind: Cow<'static, str>,
-    /// The name of the [`Code`]. Empty if an agent before 0.3.0 has raised the problem or passed it on.
+    /// The name of the [`Code`]. Empty in an entry that replaces others.
     pub code: Cow<'static, str>,
     /// The agent that has the fault. Empty if it concerns the datacenter.
     pub node: Text,
@@ -62,7 +62,7 @@ impl Problem {
         self.kind == kind.row().name
     }
 
-    /// Returns whether both are the same problem, even if an older agent has dropped the code of one.
+    /// Returns whether both are the same problem.
     pub fn is_same(&self, other: &Problem) -> bool {
         self.kind == other.kind
             && self.node == other.node

@@ -27,7 +27,7 @@ pub struct ReplicaRequest {
     pub scope: ReadScope,
     /// The client receives only what the owner of this token may read.
     pub token: Secret,
-    /// Whether the client checks [`ReplicaEnd::digest`]. Older versions do not.
+    /// Always set. Without it, a server of 0.4.0 assumes that the client does not check [`ReplicaEnd::digest`].
     pub compares_digests: bool,
     /// The newest version of tables that the client can read. It receives no rows of newer ones. Clients up to version 4
     /// may not send it, so a lower number means 4.
@@ -47,7 +47,7 @@ pub struct ReplicaPart {
     pub end: Option<ReplicaEnd>,
     /// Why the server does not accept the token of the request. Otherwise empty.
     pub refusal: String,
-    /// ID of the server's own datacenter. Only the first part has it, and older versions do not send it.
+    /// ID of the server's own datacenter. Only the first part has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub datacenter_id: Option<Uuid>,
 }
@@ -69,7 +69,7 @@ pub struct ReplicaEnd {
     pub report_millis: u64,
     /// Whether the server may lack recent writes, so that the client should follow another one.
     pub is_lagging: bool,
-    /// Whether a new leader has yet to write failures that the server leaves out of its own DNS responses. Since 0.4.0.
+    /// Whether a new leader has yet to write failures that the server leaves out of its own DNS responses.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_failures: bool,
     /// Digest that the replica must have with this batch. Only some batches have one.

@@ -33,9 +33,9 @@ pub struct ServiceRows {
 pub(super) struct NodeResponse {
     /// Whether the client's rows are up to date. This message then contains no rows.
     pub same: bool,
-    /// See [`Handler::command_version`](super::Handler::command_version). Servers before version 7 do not send it.
+    /// The command version of the server. Without it, a client agent of 0.4.0 does not add missing named ports.
     pub command_version: u32,
-    /// See [`Handler::session_checks`](super::Handler::session_checks). Servers before 0.3.0 do not send it.
+    /// See [`Handler::session_checks`](super::Handler::session_checks).
     pub session_checks: Option<Vec<lictor_catalog::Text>>,
     pub node: Option<Node>,
     pub checks: Vec<Check>,

@@ -13,7 +13,6 @@ pub struct Turns(Semaphore);
 /// Number of handshakes that begin together.
 const TURNS: usize = 4;
 /// Longest time for which a handshake waits for a busy server. The server then asks the agent to come back later.
-/// Agents before 0.4.0 give a handshake up after a second, so a longer wait would waste it.
 const TURN_WAIT: Duration = Duration::from_millis(500);
 
 impl Default for Turns {

@@ -60,16 +60,10 @@ pub enum JoinError {
     OtherDatacenter(Text),
     #[error("{0}")]
     InvalidName(String),
-    #[error(
-        "this host has lictor 0.1.0, which cannot read the data of these servers; expected 0.2.0 or later"
-    )]
-    OldServer,
+    #[error("this host has sent no key, because its lictor is too old; upgrade it")]
+    NoKey,
     #[error("the secret of a host must be a UUID")]
     InvalidSecret,
-    #[error(
-        "this host has lictor {0}, which cannot read the data of linked datacenters; expected 0.4.0 or later for a server"
-    )]
-    ServerWithoutLink(Text),
     /// The catalog has rejected the write.
     #[error(transparent)]
     Catalog(Refusal),
@@ -114,19 +108,6 @@ impl Situation<'_> {
             return Err(JoinError::InvalidSecret);
         }
 
-        let joins_these_servers =
-            invitation.role == HostRole::Server && invitation.datacenter == *self.datacenter;
-        if joins_these_servers && candidate.agent.is_none() && self.catalog.has_host_keys() {
-            return Err(JoinError::OldServer);
-        }
-        let lacks_link =
-            |agent: &&HostAgent| ["0.2.", "0.3."].iter().any(|release| agent.version.starts_with(release));
-        if let Some(agent) = candidate.agent.as_ref().filter(lacks_link)
-            && joins_these_servers
-            && self.catalog.federation().is_some()
-        {
-            return Err(JoinError::ServerWithoutLink(agent.version.clone()));
-        }
         let is_taken_here = invitation.datacenter == *self.datacenter && self.has_node(node);
         let is_name_taken = !is_new_datacenter && (origin.is_name_taken || is_taken_here);
         Ok(Terms { role: invitation.role, datacenter: invitation.datacenter.clone(), is_name_taken })
@@ -189,8 +170,7 @@ impl From<JoinError> for HostResponse {
             | JoinError::OtherDatacenter(_)
             | JoinError::InvalidName(_)
             | JoinError::InvalidSecret
-            | JoinError::OldServer
-            | JoinError::ServerWithoutLink(_)
+            | JoinError::NoKey
             | JoinError::Catalog(_) => HostResponse::Refused(error.to_string()),
         }
     }

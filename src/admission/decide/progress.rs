@@ -121,12 +121,11 @@ impl From<&SharedSecrets> for Goal {
 }
 
 /// Returns the living members of a datacenter that the next change must wait for. While keys spread by gossip, these include
-/// the agents that could not fetch them: those with 0.1.0, and registered ones without an invitation.
+/// the agents that could not fetch them: registered ones without an invitation.
 pub(crate) fn awaited_hosts(catalog: &Catalog, datacenter: &str, members: &Members, goal: Goal) -> Vec<Text> {
     let may_matter = |member: &Member| member.is_server() || goal.concerns_clients();
     let is_awaited = |member: &Member| match catalog.host_tokens(datacenter, &member.name).next() {
-        Some(_) if member.is_server() || goal.is_rotating => !goal.is_reached_by(member),
-        Some(_) => member.tag_or_empty("lictor") == "0.1.0",
+        Some(_) => (member.is_server() || goal.is_rotating) && !goal.is_reached_by(member),
         None if goal.are_managed => false,
         None => catalog.node(&fold_key(&member.name)).is_some_and(|entry| {
             is_of_agent(entry) && entry.node().address.parse() == Ok(member.address.ip())

@@ -35,7 +35,7 @@ pub enum SignError {
         "the servers have stored another key for this host; restore keys/host.key, or run `lictor remove` for it on another host, and invite it again"
     )]
     OtherKey,
-    #[error("the servers have not stored the key of this host; all servers need 0.2.0")]
+    #[error("the servers have not stored the key of this host yet")]
     NoKey,
     #[error("the catalog has no authority for agents")]
     NoAuthority,

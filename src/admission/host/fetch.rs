@@ -20,7 +20,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::{
     belief::{Answer, Claim, Doubt, Evidence, believe},
     keeper::Keeper,
-    older,
     stored::Stored,
 };
 use crate::{
@@ -276,11 +275,7 @@ impl Fetcher {
         let cluster = &self.context.cluster;
         let mut server = Evidence { from: Some(from), ..Evidence::default() };
         let response = Wait::DIRECT.limit(from.0, self.send(from, request.clone(), &mut server)).await;
-        let is_complete = matches!(response, Ok(HostResponse::Status(_)));
         let mut status = HostStatus::from(response);
-        if !is_complete && server.key.is_some() {
-            older::complete(&mut status, request, cluster.rpc().connector(), from.0).await;
-        }
 
         // Only the parts that this agent has asked for count.
         status.removed_servers = status.removed_servers.filter(|_| request.needs_removed_servers);
@@ -332,7 +327,6 @@ impl Fetcher {
             let members = pool.members().borrow().clone();
             let member =
                 members.values().find(|member| member.is_server() && member.rpc_address() == Some(server));
-            let member = member.filter(|member| older::has_secrets_at_gossip_port(member));
             gossip_port::open(
                 context.local_address(),
                 member.ok_or(io::ErrorKind::NotFound)?.address,

@@ -15,7 +15,6 @@ pub mod join;
 mod keeper;
 pub(crate) mod key;
 mod key_wait;
-mod older;
 pub mod rejoin;
 mod sidecar;
 pub mod standing;

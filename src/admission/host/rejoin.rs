@@ -18,7 +18,6 @@ use uuid::Uuid;
 use super::{
     files::{REMOVED_FILE, SECRETS_FILE, SERVERS_FILE, stored_servers},
     key::HostKey,
-    older,
     stored::Stored,
 };
 use lictor_catalog::Text;
@@ -53,8 +52,6 @@ pub struct Primary {
     pub name: Text,
     /// The IP addresses in `retry_join_wan`.
     pub joins: Vec<IpAddr>,
-    /// The port for the gossip between datacenters.
-    pub gossip_port: Option<u16>,
 }
 
 /// The state with which the agent starts next.
@@ -103,10 +100,7 @@ impl Mover<'_> {
             needs_removed_servers: true,
             ..SecretsRequest::default()
         };
-        let mut status = HostStatus::from(connection.send(request.clone()).await);
-        if status.removed_servers.is_none() {
-            older::complete(&mut status, &request, &connector, server).await;
-        }
+        let status = HostStatus::from(connection.send(request).await);
         self.order(server, status)
     }
 
@@ -121,12 +115,13 @@ impl Mover<'_> {
 
     fn order(&self, server: SocketAddr, status: HostStatus) -> Result<Order, RejoinError> {
         let offer = status.secrets?;
-        let names_primary = self.primary.as_ref().is_some_and(|primary| primary.has_sent(&offer));
+        let names_primary =
+            self.primary.as_ref().is_some_and(|primary| offer.datacenter.as_ref() == Some(&primary.name));
         if !names_primary && offer.datacenter.as_ref().is_some_and(|name| *name != self.datacenter) {
             return Err(RejoinError::OtherDatacenter);
         }
 
-        // Find the sets that the host leaves. Servers before 0.4.0 send no ID.
+        // Find the sets that the host leaves.
         let former_id = followed_datacenter_id(self.data_dir);
         let changes_set = match offer.datacenter_id {
             Some(id) => former_id != Some(id),
@@ -159,9 +154,9 @@ impl Mover<'_> {
             stored.reinstated_keys.clone_from(&offer.secrets.server_keys);
         }
 
-        // Accept the chosen sets. Clear the list for a server before 0.4.0, because its unknown datacenter ID may be in it.
+        // Accept the chosen sets.
         let chosen = [offer.datacenter_id, offer.secrets.primary_id];
-        stored.abandoned.ids.retain(|id| chosen != [None; 2] && !chosen.contains(&Some(*id)));
+        stored.abandoned.ids.retain(|id| !chosen.contains(&Some(*id)));
         stored.abandoned.addresses.remove(&server.ip());
         if offer.secrets.rotation.number > 0 {
             stored.token = offer.secrets.token.clone();
@@ -176,17 +171,6 @@ impl Mover<'_> {
             removed_servers: status.removed_servers.unwrap_or_default(),
             stored,
         })
-    }
-}
-
-impl Primary {
-    /// Returns whether an offer is from a server of the primary datacenter.
-    fn has_sent(&self, offer: &SecretsResponse) -> bool {
-        match &offer.datacenter {
-            Some(name) => *name == self.name,
-            // A server before 0.4.0 shows only which pool it shares with the host.
-            None => offer.member.map(|member| member.port()) == self.gossip_port,
-        }
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
     gossip_port::Visitor,
     host::{HostKey, key::credential},
 };
-use lictor_catalog::{AgentsAuthority, Catalog, HostIdentity, Secret, Text};
+use lictor_catalog::{AgentsAuthority, Catalog, HostIdentity, Text};
 use lictor_cluster::pki::first_certificate;
 use lictor_io::{
     net::tls::{TrustedServers, client_config, provider},
@@ -38,8 +38,6 @@ pub enum Leader {
     Missing,
     /// A leader of the datacenter with this ID.
     Of(Uuid),
-    /// A leader before 0.4.0, which does not send its ID.
-    Older,
 }
 
 /// Number of hosts that a search asks for their servers. The servers may have moved since the backup.
@@ -73,8 +71,7 @@ pub async fn find_original(
     let hosts = Vec::from_iter(
         nodes.filter_map(|node| Some(SocketAddr::new(node.node().address.parse().ok()?, GOSSIP_PORT))),
     );
-    let is_original =
-        |leader| leader == Leader::Older || Some(leader) == original.datacenter_id.map(Leader::Of);
+    let is_original = |leader| Some(leader) == original.datacenter_id.map(Leader::Of);
     let attempt = async || {
         let found = search.run(original.servers.clone(), hosts.clone(), &[]).await;
         match found.iter().find(|(_, leader)| is_original(*leader)) {
@@ -127,14 +124,9 @@ impl Search {
                 .await
         };
         send(HostAction::Authorities).await?;
-        if let Ok(HostResponse::DatacenterId(id)) =
-            send(HostAction::Identify { server_port: self.server_port }).await
-        {
-            return Ok((server, Leader::Of(id)));
+        match send(HostAction::Identify { server_port: self.server_port }).await {
+            Ok(HostResponse::DatacenterId(id)) => Ok((server, Leader::Of(id))),
+            _ => Ok((server, Leader::Missing)),
         }
-        // 0.3.0 does not know `Identify`. Any response to this request shows that it has a leader.
-        let response =
-            send(HostAction::DescribeInvitation { token: Secret::default(), id: Uuid::nil() }).await;
-        Ok((server, if response.is_ok() { Leader::Older } else { Leader::Missing }))
     }
 }

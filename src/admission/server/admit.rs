@@ -25,8 +25,7 @@ use crate::{
     },
 };
 use lictor_catalog::{
-    Command, HostWrite, Invitation, Refusal, Secret, Subscribe, Table, Text, WITH_HOST_CHANGES,
-    acl::DefaultPolicy, wait_until,
+    Command, HostWrite, Invitation, Refusal, Secret, Subscribe, Table, Text, acl::DefaultPolicy, wait_until,
 };
 use lictor_cluster::{Consistency, Place, Sender, Server, WriteError, now, unix_nanos};
 use lictor_gossip::PoolEnded;
@@ -207,16 +206,14 @@ impl Admissions {
                 })
             }
             HostAction::Join { invitation, node, token, agent } => {
-                let raft = self.server.raft();
-                let is_upgraded =
-                    raft.command_version() >= WITH_HOST_CHANGES || raft.catalog().has_host_keys();
-                let stores_keys = self.context.keeper.is_some() && is_upgraded;
+                let Some(agent) = agent else { return Ok(JoinError::NoKey.into()) };
+                let stores_keys = self.context.keeper.is_some();
                 self.join(Candidate {
                     invitation: Invitation::id_of(invitation),
                     node,
                     secret: token,
                     origin,
-                    agent: agent.filter(|_| stores_keys),
+                    agent: stores_keys.then_some(agent),
                 })
                 .await
             }
@@ -247,9 +244,6 @@ impl Admissions {
                     keeper.hear_of_rival((origin.address, port).into());
                 }
                 catalog.datacenter_id().map(HostResponse::DatacenterId).ok_or(AnswerError::NoLeader)
-            }
-            HostAction::RemovedServers => {
-                Ok(HostResponse::RemovedServers(removed_servers(&catalog, self.context.datacenter())))
             }
             HostAction::Leave { token } => self.remove(join::leave(&catalog, &token, now_or_latest())).await,
         }

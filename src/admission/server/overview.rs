@@ -122,7 +122,7 @@ impl Overview {
 
     /// Returns the names of the hosts and datacenters for which the next step waits.
     pub fn obstacles(&self) -> Vec<String> {
-        // Servers with 0.1.0 keep all other hosts from completing anything.
+        // Hosts without a key keep all others from completing anything.
         if !self.old_hosts.is_empty() {
             return self.old_hosts.clone();
         }

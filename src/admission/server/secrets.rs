@@ -113,7 +113,7 @@ impl Admissions {
         };
         match write {
             Some(_) if !is_leader => return Ok(None),
-            // While a server has 0.1.0, the host gets no more than it has, and reports again later.
+            // Until the leader may write it, the host gets no more than it has, and reports again later.
             Some(write) if raft.command_version() >= WITH_HOST_CHANGES => {
                 propose(&self.server, *write).await?
             }
@@ -206,7 +206,7 @@ impl Admissions {
         let (target, step) = keeper.key_progress(kind);
         (response.member, response.step) =
             (member.map(Into::into), if target == *keys { step } else { KeyStep::Accept });
-        // Since a host with 0.1.0 has joined, `lictor keyring` changes the keys by gossip, so the stored ones may be outdated.
+        // While a host has no key, `lictor keyring` changes the keys by gossip, so the stored ones may be outdated.
         if let Some(pool) = pool.filter(|_| !secrets.are_managed && !keys.is_empty())
             && let Some(current) = current_keys(pool).await
         {
@@ -220,7 +220,9 @@ impl Admissions {
         let catalog = self.server.raft().catalog();
         let Some(shared) = catalog.agents_authority().map(|it| &it.shared).filter(|it| it.are_managed())
         else {
-            return Ok(HostResponse::Refused("a host with lictor 0.1.0 has just joined; try again".into()));
+            return Ok(HostResponse::Refused(
+                "the servers do not manage the gossip keys at the moment; try again".into(),
+            ));
         };
         match secrets::change_keys(&catalog, shared, change) {
             Ok(keys) if keys == shared.gossip_keys => {}

@@ -132,6 +132,6 @@ fn request(query: ForwardedQuery, token: Secret) -> DnsRequest {
 }
 
 fn forwarded_response(response: DnsResponse) -> ForwardedResponse {
-    let DnsResponse { reply, left, unsure, name_exists, name_is_missing, is_of_target } = response;
-    ForwardedResponse { reply, left, unsure, name_exists, name_is_missing, is_of_target }
+    let DnsResponse { reply, left, unsure, name_exists, name_is_missing, .. } = response;
+    ForwardedResponse { reply, left, unsure, name_exists, name_is_missing }
 }

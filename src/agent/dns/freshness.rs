@@ -94,7 +94,7 @@ fn replica_state(
     now: Instant,
 ) -> (CatalogState, Option<Instant>) {
     let age = replica.confirmed.map(|confirmed| now - confirmed);
-    // While nothing changes, a server of an older version confirms the replica only every 10 s.
+    // While nothing changes, a server confirms the replica only every few seconds.
     let max_stale =
         settings.max_stale.max(if replica.server.is_some() { MAX_STALE_MIN } else { Duration::ZERO });
     if replica.is_unusable || !settings.allow_stale || age.is_none_or(|age| age > max_stale) {
@@ -120,7 +120,7 @@ mod tests {
         };
         let unusable = ReplicaState { is_unusable: true, ..replica(Some(1), true) };
         let reported =
-            |age| ReplicaState { report_interval: Some(Duration::from_secs(3)), ..replica(Some(age), true) };
+            |age| ReplicaState { report_interval: Duration::from_secs(3), ..replica(Some(age), true) };
         let (any, limited) = (dns::Settings::default(), Duration::from_secs(60));
         let limited = dns::Settings { max_stale: limited, ..any.clone() };
         let never = dns::Settings { allow_stale: false, ..any.clone() };

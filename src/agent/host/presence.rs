@@ -31,8 +31,7 @@ pub struct Departure {
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Time without a leader after which a server announces that it is cut off.
 const CUT_OFF_TIME: Duration = Duration::from_secs(30);
-/// Time for which a client agent must lack a leader that gossip shows, before it announces that it is cut off. It exceeds
-/// `CUT_OFF_TIME`, because servers of 0.3.0 show an outage no sooner.
+/// Time for which a client agent must lack a leader that gossip shows, before it announces that it is cut off.
 const CLIENT_CUT_OFF_TIME: Duration = Duration::from_secs(40);
 /// Further time for each member, because a large fleet needs longer to connect again after an outage.
 const CUT_OFF_TIME_PER_MEMBER: Duration = Duration::from_millis(25);
@@ -45,7 +44,7 @@ const ASK_PAUSE: Duration = Duration::from_millis(50);
 
 impl Shared {
     /// Returns whether this host is expected until an operator removes it. Only the servers know whether a client agent
-    /// is ephemeral, and those of 0.2.0 do not say it.
+    /// is ephemeral.
     pub fn is_permanent(&self) -> bool {
         let is_ephemeral = self.keeper.as_ref().and_then(|keeper| keeper.is_ephemeral());
         self.departure.is_configured && (self.cluster.identity().server || is_ephemeral == Some(false))

@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 use super::{
     asked::Asked,
     server::ServerNames,
-    sharing::{accepts_reports, pages},
+    sharing::pages,
     times::{ROUND, Secs, Stopwatch},
 };
 use lictor_catalog::Text;
@@ -96,10 +96,10 @@ impl Reporter {
         }
     }
 
-    /// Returns whether this client agent is connected to servers that take reports. It must not dial them during an outage.
+    /// Returns whether this client agent is connected to a server. It must not dial them during an outage.
     fn has_server(&self) -> bool {
         let until = self.cluster.client().and_then(|client| client.connected_until());
-        until.is_some_and(|until| until.into_std() > clock::now()) && accepts_reports(&self.cluster)
+        until.is_some_and(|until| until.into_std() > clock::now())
     }
 
     /// Returns one removal for each service.

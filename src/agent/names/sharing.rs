@@ -92,7 +92,7 @@ impl ServerNames {
 
     /// Returns the other servers that are alive in gossip.
     fn peers(&self) -> Vec<SocketAddr> {
-        let Some(server) = self.cluster.server().filter(|_| accepts_reports(&self.cluster)) else {
+        let Some(server) = self.cluster.server() else {
             return Vec::new();
         };
         let members = self.cluster.server_view().get();
@@ -103,12 +103,6 @@ impl ServerNames {
         });
         peers.into_iter().map(|other| other.peer.address).collect()
     }
-}
-
-/// Returns whether all living servers have at least 0.4.0. Older ones would reject each report, which raises an alert.
-pub fn accepts_reports(cluster: &Cluster) -> bool {
-    let servers = cluster.server_view().get();
-    !servers.values().any(|server| server.status.is_present() && server.is_before_0_4())
 }
 
 /// Splits a report into parts that each fit into a message.

@@ -16,8 +16,8 @@ use lictor_cluster::pki::requested_identity;
 use lictor_rpc::{
     Description, DnsRequest, DnsResponse, ErrorKind, Failure, FollowRequest, FollowResponse, Handler,
     HostAction, HostRequest, HostResponse, HttpRequest, HttpResponse, Pending, Pieces, ProblemReport,
-    ProposeRequest, RaftConnection, ReplicaParts, ReplicaRequest, Report, RequestId, ServerIdentity,
-    SignRequest, SignResponse, StreamList, TokenRequest, TokenResponse,
+    ProposeRequest, RaftConnection, ReplicaParts, ReplicaRequest, RequestId, ServerIdentity, SignRequest,
+    SignResponse, StreamList, TokenRequest, TokenResponse,
 };
 
 /// Passes the requests of one connection to the handler of the server.
@@ -111,7 +111,6 @@ impl AuditedHandler {
             // The log has the HTTP request that has caused a change of the keys.
             HostAction::Authorities
             | HostAction::Standing { .. }
-            | HostAction::RemovedServers
             | HostAction::Identify { .. }
             | HostAction::DescribeInvitation { .. }
             | HostAction::Keyring(_) => {
@@ -245,10 +244,6 @@ impl Handler for AuditedHandler {
         self.inner.clone().session_checks(node, token)
     }
 
-    fn command_version(&self) -> u32 {
-        self.inner.command_version()
-    }
-
     fn dns(self: Arc<Self>, request: DnsRequest) -> Response<DnsResponse> {
         self.inner.clone().dns(request)
     }
@@ -287,10 +282,6 @@ impl Handler for AuditedHandler {
 
     fn problems(&self, report: ProblemReport) -> Result<(), Failure> {
         self.inner.problems(report)
-    }
-
-    fn report(&self) -> Report {
-        self.inner.report()
     }
 
     fn describe(self: Arc<Self>) -> Response<Description> {

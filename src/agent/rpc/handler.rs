@@ -52,10 +52,6 @@ impl rpc::Handler for RpcHandler {
         })
     }
 
-    fn command_version(&self) -> u32 {
-        self.server.raft().command_version()
-    }
-
     fn propose(self: Arc<Self>, request: ProposeRequest) -> Pending<Result<Reply, Failure>> {
         let ProposeRequest { command, forwarded, token, is_from_server, attribution } = request;
         let (command, is_checked) = match command {
@@ -90,6 +86,7 @@ impl rpc::Handler for RpcHandler {
     fn dns(self: Arc<Self>, request: DnsRequest) -> Pending<Result<DnsResponse, Failure>> {
         let DnsRequest { packet, tcp, from, settings, datacenter, prepared_query, target, token } = request;
         let token = Some(token);
+        let is_of_target = target.is_some();
         let query = ForwardedQuery { packet, tcp, from, settings, datacenter, prepared_query, target, token };
         Box::pin(async move {
             let response = self.dns.answer(query).await.map_err(|error| match error {
@@ -98,8 +95,7 @@ impl rpc::Handler for RpcHandler {
             })?;
             // The client agent then tries another server.
             let response = response.ok_or(Failure::NoLeader)?;
-            let dns::ForwardedResponse { reply, left, unsure, name_exists, name_is_missing, is_of_target } =
-                response;
+            let dns::ForwardedResponse { reply, left, unsure, name_exists, name_is_missing } = response;
             Ok(DnsResponse { reply, left, unsure, name_exists, name_is_missing, is_of_target })
         })
     }
@@ -163,10 +159,6 @@ impl rpc::Handler for RpcHandler {
 
     fn problems(&self, report: rpc::ProblemReport) -> Result<(), Failure> {
         self.server.receive_problems(report)
-    }
-
-    fn report(&self) -> rpc::Report {
-        self.server.report()
     }
 
     fn replica(self: Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {

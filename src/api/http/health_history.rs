@@ -88,7 +88,7 @@ pub struct HistoryEvent {
     /// The number of changes, if the event replaces several of a flapping check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub changes: Option<u32>,
-    /// The index of the catalog after the change. 0 from a server before 0.3.0.
+    /// The index of the catalog after the change.
     #[serde(skip_serializing_if = "is_zero")]
     pub index: u64,
 }

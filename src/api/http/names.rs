@@ -58,7 +58,7 @@ pub struct ServiceUser {
 }
 
 const UNSEEN: &str = "Clients behind a DNS cache appear as the host whose agent the cache asks. Not listed: open connections, \
-    users of the HTTP API, sidecars, secondary DNS servers, other datacenters, and agents before 0.4.0.";
+    users of the HTTP API, sidecars, secondary DNS servers, and other datacenters.";
 
 impl NameOutage {
     /// Returns `None` if the reader may not read the service.

@@ -1,8 +1,8 @@
 //! The steps of `lictor remove`: it takes a server out of Raft, revokes the tokens, and deletes the member and the node.
 //!
 //! The leader takes them for one request, through its own routes. So each step checks the rights of the caller, and reaches the
-//! datacenter that it concerns. Each can be repeated. The command takes them itself if its datacenter has no leader, or one
-//! before 0.4.0. It also does so after a 403, because the leader's `block_endpoints` must not apply to clients of other agents.
+//! datacenter that it concerns. Each can be repeated. The command takes them itself if its datacenter has no leader.
+//! It also does so after a 403, because the leader's `block_endpoints` must not apply to clients of other agents.
 
 use std::time::Duration;
 
@@ -72,7 +72,6 @@ impl<S: Source> Attempt<'_, S> {
         flags.extend((self.is_forced || !peers.is_empty()).then_some(("force", "1")));
         flags.extend(self.is_repeated.then_some(("repeated", "1")));
         let role = self.send(Method::DELETE, format!("/v1/acl/host/{datacenter}/{node}"), &flags).await?;
-        // Servers of 0.1.0 return `true` instead of the role.
         let was_invited = role != false;
         let is_in_catalog = entry.is_ok_and(|entry| !entry.is_null());
         let is_member = members

@@ -385,7 +385,7 @@ impl Authorization {
     /// Returns the operations of a transaction with these needs for which the caller lacks a right.
     pub fn denied_ops(&self, needs: &[Need]) -> Vec<OpError> {
         let denied = needs.iter().filter_map(|need| Some((need.at, self.meet(need).err()?)));
-        denied.map(|(at, denied)| OpError { at, what: denied.to_string(), is_stale: Some(false) }).collect()
+        denied.map(|(at, denied)| OpError { at, what: denied.to_string(), is_stale: false }).collect()
     }
 
     /// Returns whether the caller may read no node and no service.

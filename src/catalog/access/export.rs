@@ -1,17 +1,14 @@
 //! What a datacenter copies from its primary datacenter: policies, roles and global tokens.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{HashMap, HashSet},
     sync::Arc,
 };
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{
-    ANONYMOUS, AclRow, Policy, PolicyTemplate, Role, TemplatedPolicy, token_rows::replace_templates,
-    version::WITH_HOST_CHANGES,
-};
+use super::{ANONYMOUS, AclRow, Policy, PolicyTemplate, Role, Token, version::WITH_HOST_CHANGES};
 use crate::{ACLS, Answer, Catalog, Export, RecordKey, Table, Text, command::write::Write, fold};
 
 /// The policies, roles and global tokens of a datacenter.
@@ -26,8 +23,7 @@ pub struct AclExport {
     pub rows: Vec<AclRow>,
     /// Why the tokens are missing, although they were requested. Otherwise empty.
     pub tokens_denied: Text,
-    /// The accessor IDs of the tokens that are missing for that reason, so that others can still be deleted. `None` from
-    /// older versions.
+    /// The accessor IDs of the tokens that are missing for that reason, so that others can still be deleted.
     pub denied_accessors: Option<Vec<Uuid>>,
 }
 
@@ -56,8 +52,9 @@ impl Catalog {
         self.export(ACLS, since, (!with_tokens).then_some(Table::AclTokens)).map(AclExport::from)
     }
 
-    /// Returns the policies that replace templated ones for tokens that an export does not update: local ones, and all
-    /// with `are_tokens_denied`. No operator has deleted these policies, so the tokens must not lose their limits.
+    /// Returns the policies that releases up to 0.4.0 have stored in place of templated ones, for tokens that an export does
+    /// not update: local ones, and all with `are_tokens_denied`. No operator has deleted these policies, so the tokens must not
+    /// lose their limits.
     pub(crate) fn needed_template_policies(&self, are_tokens_denied: bool) -> HashSet<Uuid> {
         let tokens = self.tokens().filter(|token| token.is_local || are_tokens_denied);
         let linked = tokens.flat_map(|token| token.links.policies.iter().copied());
@@ -72,46 +69,27 @@ impl AclExport {
         (self.tokens_denied, self.denied_accessors) = (reason, Some(accessors.collect()));
     }
 
-    /// Adapts this export of `catalog` to a datacenter whose servers understand only the command version `version`.
+    /// Returns whether servers with this command version can store this export of `catalog` whole. Others would drop keys
+    /// of hosts or templated policies, and so permit more than the primary datacenter does.
     ///
-    /// Templated policies that they do not know become ordinary ones. They would fail to read the export otherwise, or drop
-    /// these policies and permit too much if the default policy is `allow`. `wants_tokens` is also set if the tokens were
-    /// denied, because the datacenter keeps its earlier copies of them.
-    pub fn adapt_to(&mut self, version: u32, wants_tokens: bool, catalog: &Catalog) {
-        for row in self.rows.iter_mut().filter(|_| version < WITH_HOST_CHANGES) {
-            // Older servers would drop the key of a host, and then differ from the others.
-            if let AclRow::Token(token) = row
-                && token.host.as_ref().is_some_and(|host| host.agent.is_some())
-            {
-                Arc::make_mut(token).host.iter_mut().for_each(|host| Arc::make_mut(host).agent = None);
-            }
+    /// Unchanged objects count, too: those servers may have ordinary policies in place of the templated ones, which the
+    /// export would delete. `wants_tokens` is also set if the tokens were denied, because they keep their earlier copies.
+    pub fn suits(&self, version: u32, wants_tokens: bool, catalog: &Catalog) -> bool {
+        let has_host_key = |row: &AclRow| match row {
+            AclRow::Token(token) => token.host.as_ref().is_some_and(|host| host.agent.is_some()),
+            _ => false,
+        };
+        if version < WITH_HOST_CHANGES && self.rows.iter().any(has_host_key) {
+            return false;
         }
         if PolicyTemplate::ALL.iter().all(|template| template.version() <= version) {
-            return;
+            return true;
         }
-        let is_unknown = |templated: &TemplatedPolicy| templated.template.version() > version;
-        let tokens = catalog.tokens().filter(|it| !it.is_local && (wants_tokens || it.accessor == ANONYMOUS));
-        let links = catalog.roles().map(|role| &role.links).chain(tokens.map(|token| &token.links));
-        let templated: BTreeMap<_, _> = links
-            .flat_map(|links| &links.templated)
-            .filter(|it| is_unknown(it))
-            .map(|it| (it.id(), it))
-            .collect();
-        for row in &mut self.rows {
-            match row {
-                AclRow::Role(role) if !role.links.templated.is_empty() => {
-                    Arc::make_mut(role).links = replace_templates(&role.links, is_unknown);
-                }
-                AclRow::Token(token) if !token.links.templated.is_empty() => {
-                    Arc::make_mut(token).links = replace_templates(&token.links, is_unknown);
-                }
-                _ => {}
-            }
-        }
-        // These policies have no index of their own, so each export has them as changed objects.
-        let index = self.index();
-        self.objects.extend(templated.keys().map(|id| (AclId::Policy(*id), index)));
-        self.rows.splice(..0, templated.into_values().map(|it| AclRow::Policy(Arc::new(stored_policy(it)))));
+        let is_exported =
+            |token: &&Arc<Token>| !token.is_local && (wants_tokens || token.accessor == ANONYMOUS);
+        let of_tokens = catalog.tokens().filter(is_exported).map(|token| &token.links);
+        let links = catalog.roles().map(|role| &role.links).chain(of_tokens);
+        links.flat_map(|links| &links.templated).all(|templated| templated.template.version() <= version)
     }
 
     /// Returns the index of the last change.
@@ -192,12 +170,6 @@ impl Write<'_> {
         }
         true
     }
-}
-
-/// Returns the policy that replaces a templated one in a catalog. Its name is unique, unlike the label of the template.
-fn stored_policy(templated: &TemplatedPolicy) -> Policy {
-    let policy = templated.to_policy();
-    Policy { name: stored_name(policy.id), description: policy.name.clone(), ..policy }
 }
 
 fn stored_name(id: Uuid) -> Text {

@@ -131,7 +131,7 @@ pub struct NewHost {
     pub replication: Option<(Uuid, Secret)>,
     /// Nanoseconds since 1970.
     pub now: u64,
-    /// `None` for a host with 0.1.0, and while a server has that version.
+    /// `None` if the servers were secured by hand, and in logs of 0.1.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub agent: Option<HostAgent>,
 }
@@ -288,8 +288,7 @@ impl Catalog {
         self.keep_host_tokens(current, is_managed);
     }
 
-    /// Returns this snapshot with the hosts that a secondary datacenter has copied. Its leader does this before a restore,
-    /// because servers of 0.2.0 keep the hosts only in the primary datacenter.
+    /// Returns this snapshot with the hosts that a secondary datacenter has copied. Its leader does this before a restore.
     pub fn with_copied_hosts(&self, current: &Catalog) -> Catalog {
         let mut merged = self.clone();
         let is_secondary =

@@ -205,7 +205,7 @@ impl Catalog {
     /// Checks that a rotation would keep the new secrets from the holders of the old ones.
     fn check_rotation(&self) -> Result<(), String> {
         if !self.agents_authority().is_some_and(|it| it.shared.are_managed()) {
-            return Err("a rotation needs servers from `lictor init`, and lictor 0.2.0 on all hosts".into());
+            return Err("a rotation needs servers from `lictor init`, and a key on all hosts".into());
         }
         let is_shared = |token: &&&Token| {
             token.accessor == super::ANONYMOUS || token.host.as_ref().is_some_and(|it| !it.is_for_replication)

@@ -8,8 +8,8 @@ use crate::{Catalog, Mismatch, Text, acl::DefaultPolicy};
 impl Catalog {
     /// Returns the rows that determine the rights of a token. They do not contain its secret.
     ///
-    /// Templated policies are sent as ordinary ones. Older agents would ignore them otherwise, and then permit too much
-    /// if the default policy is `allow`.
+    /// Templated policies are sent as ordinary ones, so that an agent that lacks a template does not permit too much if the
+    /// default policy is `allow`.
     pub fn rows_of_token(&self, token: &Token) -> Vec<AclRow> {
         let roles: Vec<_> = token.roles.iter().filter_map(|id| self.role(*id)).collect();
         let links = [&token.links].into_iter().chain(roles.iter().map(|role| &role.links));

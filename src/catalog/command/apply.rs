@@ -23,6 +23,8 @@ pub const RESTORED_SERF_HEALTH: &str = "restored-serfHealth";
 
 /// Version of the newest commands that this program can apply, see [`Command::version`].
 pub const COMMAND_VERSION: u32 = newest_version();
+/// Command version of the previous release, which is the oldest one that this program runs beside.
+pub const PREVIOUS_COMMAND_VERSION: u32 = 10;
 /// Command version that all servers understand, because earlier ones could not share a datacenter.
 pub const COMMAND_VERSION_MIN: u32 = 3;
 
@@ -295,24 +297,6 @@ impl Command {
                 let deleted = deleted.iter().map(|key| key.table().version);
                 deleted.chain(records.iter().map(AnyRecord::version)).fold(5, u32::max)
             }
-        }
-    }
-
-    /// Removes the named ports from the services that the command writes. They keep their default port.
-    pub fn remove_named_ports(&mut self) {
-        match self {
-            Command::Register(register) => {
-                register.service.iter_mut().for_each(|it| it.ports = Ports::default())
-            }
-            Command::Txn(ops) => {
-                for op in ops {
-                    if let Op::Service { service, .. } = op {
-                        service.ports = Ports::default();
-                    }
-                }
-            }
-            Command::Permitted { command, .. } => command.remove_named_ports(),
-            _ => {}
         }
     }
 

@@ -74,9 +74,9 @@ pub enum OpResult {
 pub struct OpError {
     pub at: usize,
     pub what: String,
-    /// Whether a conditional write has found another index. `None` in the errors of older servers, which do not send it.
+    /// Whether a conditional write has found another index.
     #[serde(default)]
-    pub is_stale: Option<bool>,
+    pub is_stale: bool,
 }
 
 /// Reason why an operation has failed.
@@ -98,7 +98,7 @@ impl Fault {
             Fault::Stale(action) => (format!("failed to {action}, index is stale"), true),
             Fault::Other(text) => (text, false),
         };
-        OpError { at, what, is_stale: Some(is_stale) }
+        OpError { at, what, is_stale }
     }
 }
 

@@ -2,15 +2,13 @@
 //! differences that the index does not show.
 //!
 //! Agents of different versions compare their digests, so the fields and their encoding must never change. A change of
-//! any other field also changes `modified`, which is included. Named ports have a sum of their own, because older agents
-//! drop them from their rows. After its upgrade, such an agent notices by this sum that it needs a complete copy.
+//! any other field also changes `modified`, which is included. Named ports have a digest of their own, because a stored
+//! replica may lack them. Its agent then notices that it needs a complete copy.
 
 use std::sync::Arc;
 
 use super::digest_fields::Fields;
-use crate::{
-    Catalog, Check, HashMap, Key, Map, NodeEntry, PORTS_VERSION, Service, Status, Text, table::replicated,
-};
+use crate::{Catalog, Check, HashMap, Key, Map, NodeEntry, Service, Status, Text, table::replicated};
 
 /// Computes the digests of successive versions of a catalog. It reads only the nodes that differ from the last version.
 #[derive(Default)]
@@ -19,8 +17,6 @@ pub struct Digester {
     nodes: HashMap<Key, Arc<NodeEntry>>,
     /// Sum of their digests.
     sum: u64,
-    /// Sum of the digests of their named ports.
-    ports_sum: u64,
 }
 
 impl Digester {
@@ -29,23 +25,22 @@ impl Digester {
         self.digest_for(catalog, u32::MAX)
     }
 
-    /// Returns the digest that the replica of a follower with this version has. It lacks the newer tables and fields.
+    /// Returns the digest that the replica of a follower with this version has. It lacks the newer tables.
     pub fn digest_for(&mut self, catalog: &Catalog, version: u32) -> u64 {
         let mut fields = Fields::default();
         if !self.nodes.ptr_eq(&catalog.nodes) {
             for entry in missing_in(&self.nodes, &catalog.nodes) {
                 self.sum = self.sum.wrapping_sub(fields.of_node(entry));
-                self.ports_sum = self.ports_sum.wrapping_sub(fields.of_ports(entry));
+                self.sum = self.sum.wrapping_sub(fields.of_ports(entry));
             }
             for entry in missing_in(&catalog.nodes, &self.nodes) {
                 self.sum = self.sum.wrapping_add(fields.of_node(entry));
-                self.ports_sum = self.ports_sum.wrapping_add(fields.of_ports(entry));
+                self.sum = self.sum.wrapping_add(fields.of_ports(entry));
             }
             self.nodes = catalog.nodes.clone();
         }
-        let sum = if version < PORTS_VERSION { self.sum } else { self.sum.wrapping_add(self.ports_sum) };
         let tables = replicated().filter(|table| table.version <= version);
-        tables.flat_map(|table| (table.records)(catalog)).fold(sum, |sum, record| {
+        tables.flat_map(|table| (table.records)(catalog)).fold(self.sum, |sum, record| {
             record.add_to_digest(&mut fields);
             sum.wrapping_add(fields.finish())
         })

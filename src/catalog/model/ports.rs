@@ -8,7 +8,7 @@ use super::text::Text;
 
 /// Maximum number of named ports of one instance. A registration with more is rejected.
 pub const PORTS_MAX: usize = 64;
-/// Version of commands, rows and snapshots that have named ports. Older programs ignore them.
+/// Version of commands, rows and snapshots that have named ports.
 pub const PORTS_VERSION: u32 = 7;
 /// Maximum length of a name, which is that of a DNS label.
 const NAME_BYTES_MAX: usize = 63;

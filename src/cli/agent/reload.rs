@@ -24,12 +24,8 @@ pub async fn reload(client: Client, output: OutputFormat) -> Outcome {
     let response = client.ok(request).await.context("Error reloading")?;
     let mut reloaded = match response.read::<Reloaded>() {
         Ok(reloaded) => Reloaded { changed: !reloaded.changed_files.is_empty(), ..reloaded },
-        // An agent of 0.2.0 sends only the warnings, and Consul sends no body.
-        Err(_) => Reloaded {
-            changed: true,
-            changed_files: Vec::new(),
-            warnings: response.read().unwrap_or_default(),
-        },
+        // Consul sends no body.
+        Err(_) => Reloaded { changed: true, changed_files: Vec::new(), warnings: Vec::new() },
     };
     // A token with the right to reload an agent may lack the right to read it.
     let agent = client.agent_info().await.unwrap_or_default();

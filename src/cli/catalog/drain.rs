@@ -71,9 +71,6 @@ impl Drain<'_> {
 fn describe(error: ClientError) -> String {
     match error {
         ClientError::Status(409, reason) => reason.to_string(),
-        ClientError::Status(404, _) => {
-            "-spare-last needs lictor 0.4.0 on this host and on the servers".into()
-        }
         error => format!("the leader has not confirmed that another instance is healthy: {error}"),
     }
 }

@@ -204,7 +204,7 @@ fn to_api_service(definition: &ServiceDefinition) -> Value {
         "Token": &*definition.token.0,
         "Checks": definition.checks.iter().map(|check| to_api_check(&check.written)).collect::<Vec<_>>(),
     });
-    // Older agents reject this key.
+    // Consul rejects this key.
     if !service.ports.is_empty() {
         let ports = service.ports.iter();
         body["Ports"] =

@@ -102,10 +102,8 @@ async fn send_test(client: &Client, arguments: &Watch) -> Outcome {
             "-test uses the status watches of the agent, so it takes no program and no other type",
         ));
     }
-    let results = if_found(client.read(Request::put("/v1/agent/watches/test")).await)
-        .context("Error sending the test")?;
     let results: Vec<WatchTest> =
-        results.ok_or_else(|| Failure::new("Status watches need an agent with lictor 0.4.0"))?;
+        client.read(Request::put("/v1/agent/watches/test")).await.context("Error sending the test")?;
     if results.is_empty() {
         return Err(Failure::new(
             "This agent runs no status watch. Add one to its configuration, and run `lictor reload`. A client agent also needs on_client = true.",

@@ -17,7 +17,6 @@ pub async fn send<T: DeserializeOwned>(client: &Client, request: Request) -> Res
         ClientError::Status(401, _) => {
             "access control is disabled, so any client could get any certificate; expected a datacenter from `lictor init`".into()
         }
-        ClientError::Status(404, _) => "this needs lictor 0.4.0 on this agent and on all servers".into(),
         // The token is stored, so that of the administrator is a bad choice.
         ClientError::Status(_, reason) => reason.trim_end_matches(HOST_TOKEN_ADVICE).into(),
         ClientError::Failed(reason) => reason,

@@ -17,7 +17,7 @@ pub struct Response {
     pub index: u64,
     /// Whether the response lacks results that the access token does not permit reading.
     pub is_filtered: bool,
-    /// The name of the [`lictor_rpc::ErrorKind`] of a failed request. Released agents and Consul send none.
+    /// The name of the [`lictor_rpc::ErrorKind`] of a failed request. Consul sends none.
     pub error_kind: Option<String>,
     /// What the user should know about a request that has succeeded.
     pub warning: Option<String>,

@@ -51,8 +51,6 @@ struct Host {
 const DATACENTER_WAIT: Duration = Duration::from_secs(10);
 const HEAD: &str = "Node\tDatacenter\tRole\tVersion\tStatus\tLast contact\tExpires\tServices";
 
-const NEEDS_UPGRADE: &str = "this agent and the servers need lictor 0.2.0";
-
 pub async fn hosts(client: Client, flags: Hosts) -> Outcome {
     let names = match flags.datacenter {
         Some(name) => {
@@ -78,10 +76,8 @@ fn request_for_hosts(datacenter: &str) -> Request {
 /// Returns the hosts of a datacenter, or only the one with the name `node`.
 async fn read(client: &Client, datacenter: &str, node: Option<&str>) -> Result<Vec<Host>, String> {
     let request = request_for_hosts(datacenter);
-    let failed =
-        |reason: &dyn std::fmt::Display| format!("Error listing the hosts of {datacenter}: {reason}");
-    let found = if_found(client.read::<Vec<Host>>(request).await).map_err(|error| failed(&error))?;
-    let mut hosts = found.ok_or_else(|| failed(&NEEDS_UPGRADE))?;
+    let found = client.read::<Vec<Host>>(request).await;
+    let mut hosts = found.map_err(|error| format!("Error listing the hosts of {datacenter}: {error}"))?;
     hosts.retain(|host| node.is_none_or(|node| host.node.eq_ignore_ascii_case(node)));
     Ok(hosts)
 }
@@ -139,13 +135,8 @@ async fn change(client: &Client, datacenter: &str, node: &str, services: &str, a
     check_host_name("node", node).map_err(Failure::new)?;
     let names = service_names(services);
     let request = Request::put(format!("/v1/acl/host/{datacenter}/{node}"));
-    let response = client.ok(request.body(json!({"Services": names, "Add": adds}).to_string())).await;
-    if let Err(error) = response {
-        // 0.1.0 rejects this method with an unclear error. It is recognized by its 404 for the list of hosts.
-        let is_old = matches!(if_found(client.ok(request_for_hosts(datacenter)).await), Ok(None));
-        let reason = if is_old { NEEDS_UPGRADE.into() } else { error.to_string() };
-        return Err(Failure::new(format!("Error changing the host: {reason}")));
-    }
+    let body = json!({"Services": names, "Add": adds});
+    client.ok(request.body(body.to_string())).await.context("Error changing the host")?;
     if adds {
         return print(format_args!("{node} may now also register {}.", allowed_services(&names)));
     }

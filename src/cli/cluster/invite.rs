@@ -47,7 +47,7 @@ pub struct Invite {
     /// let the servers remove each host when it leaves, or after an hour as failed; for containers and autoscaling
     #[arg(long)]
     ephemeral: bool,
-    /// DNS name of the servers, so that the invitation outlasts their addresses; needs 0.3.0 on the servers and the new hosts
+    /// DNS name of the servers, so that the invitation outlasts their addresses
     #[arg(long, value_name = "NAME")]
     dns_name: Option<String>,
     /// keep the invitation in this file instead of printing it; one that is there stays if it fits, and is revoked otherwise
@@ -161,11 +161,6 @@ async fn create(client: &Client, flags: &Invite, terms: &Terms) -> Result<Respon
     let Terms { role, datacenter, services } = terms;
     let mut body = json!({"Role": role, "Datacenter": datacenter, "Uses": flags.uses, "TTL": flags.ttl, "Services": services});
     if flags.ephemeral {
-        // A leader of 0.1.0 would never remove these hosts. It returns 404 for this route.
-        let probe = Request::get("/v1/acl/hosts").with("dc", datacenter);
-        if matches!(if_found(client.ok(probe).await), Ok(None)) {
-            return Err(Failure::new("-ephemeral needs lictor 0.2.0 on this agent and on the servers"));
-        }
         body["Ephemeral"] = true.into();
     }
     let mut request = Request::put("/v1/acl/invitation").body(body.to_string());

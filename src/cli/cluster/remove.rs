@@ -200,7 +200,7 @@ async fn follow_key_change(client: &Client, was_invited: bool, advice: &str) -> 
     let conclude = async || match secrets.read(client).await {
         Err(ClientError::Status(400..500, _)) | Ok(Overview { invited: false, .. }) => Ok(by_hand()),
         Ok(overview) if !overview.old_hosts.is_empty() => Ok(print(format_args!(
-            "The gossip key is unchanged, so it can still be used to pose as any host. The servers change it once all hosts can fetch the new one from them.\nThis waits for {}. Upgrade them to 0.2.0, or remove them.",
+            "The gossip key is unchanged, so it can still be used to pose as any host. The servers change it once all hosts can fetch the new one from them.\nThis waits for {}. Start them with this version, or remove them.",
             secrets::list(&overview.obstacles())
         ))),
         // Other members refuse an agent without an invitation.
@@ -248,7 +248,7 @@ async fn remove_datacenter(client: &Client, name: &str, is_confirmed: bool) -> O
     }
     if !is_confirmed {
         print_error(format_args!(
-            "All hosts of {name} lose their tokens and certificates, and servers of 0.2.0 and later no longer answer for its names.\nType {name} to go on:"
+            "All hosts of {name} lose their tokens and certificates, and the servers no longer answer for its names.\nType {name} to go on:"
         ));
         let typed = host::read_line().unwrap_or_default();
         if typed.trim() != name {
@@ -260,9 +260,7 @@ async fn remove_datacenter(client: &Client, name: &str, is_confirmed: bool) -> O
         }
     }
     let request = Request::delete(format!("/v1/acl/host/{name}/*"));
-    let response: Value = client.read(request).await.context("Error removing the datacenter")?;
-    let hosts: usize = serde_json::from_value(response)
-        .map_err(|_| Failure::new("the leader of the primary datacenter needs lictor 0.2.0 for -all"))?;
+    let hosts: usize = client.read(request).await.context("Error removing the datacenter")?;
     if hosts == 0 {
         return Err(Failure::new(format!(
             "{name} has no invited hosts: it was removed already, or `lictor catalog datacenters` shows another name"
@@ -292,12 +290,8 @@ async fn warn_of_invitations(client: &Client) {
 /// Returns a warning for each datacenter in which the token of a removed host may still work.
 async fn datacenter_warnings(client: &Client, names: &[String]) -> Vec<String> {
     let warning = async |name: &String| {
-        // This route was added together with the removal of hosts, so 404 identifies an older build.
         let request = Request::get("/v1/acl/invitations").with("dc", name).deadline(DATACENTER_WAIT);
         match client.send(request).await.map(|response| response.code) {
-            Ok(404) => Some(format!(
-                "Warning: {name} runs a build before 0.1.0, so removed tokens still work there. Upgrade its servers."
-            )),
             Ok(..500) => None,
             _ => Some(format!(
                 "Warning: {name} does not respond. Removed tokens work there until it reaches the primary datacenter."

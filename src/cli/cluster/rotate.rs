@@ -146,7 +146,7 @@ fn check(overview: &Overview) -> Outcome {
             "these servers were secured by hand; a rotation needs servers from `lictor init`",
         )),
         (true, false) => Err(Failure::new(format!(
-            "nothing was changed, because not all hosts can fetch new secrets yet. This waits for {}.\nEach host needs lictor 0.2.0 and an invitation; `lictor remove` removes one that is gone.",
+            "nothing was changed, because not all hosts can fetch new secrets yet. This waits for {}.\nEach host needs a key and an invitation; `lictor remove` removes one that is gone.",
             Some(overview.obstacles().join(", "))
                 .filter(|names| !names.is_empty())
                 .unwrap_or_else(|| "a moment".into())

@@ -32,12 +32,7 @@ impl Secrets {
     }
 
     pub async fn read(&self, client: &Client) -> Result<Overview, ClientError> {
-        client.read(Secrets::request(&self.primary)).await.map_err(|error| match error {
-            ClientError::Status(404, _) => {
-                ClientError::Status(404, "this agent and the servers need lictor 0.2.0".into())
-            }
-            error => error,
-        })
+        client.read(Secrets::request(&self.primary)).await
     }
 }
 

@@ -76,9 +76,6 @@ pub async fn explain(client: Client, Explain { output, from, at, name, record_ty
         }
     }
     match explanation.connection.map(|connection| connection.status) {
-        None if from.is_some() => Err(Failure::unknown(Failure::new(
-            "The agent did not explain the connection; it may be an older version",
-        ))),
         None if explanation.response.answers_total == 0 => Err(Failure::silent(1)),
         Some(ConditionStatus::Problem) => Err(Failure::silent(1)),
         Some(ConditionStatus::Unknown) => Err(Failure::silent(2)),

@@ -180,7 +180,7 @@ async fn read_restored(target: &Client, own: &Catalog<'_>) -> Result<Option<Rest
 
 fn unknown_snapshot(node: &str) -> String {
     format!(
-        "the leader does not know the snapshot of Consul that has brought the node {node:?}, so restored nodes cannot follow Consul. All servers need version 0.2.0 or later, also during the restore"
+        "the leader does not know the snapshot of Consul that has brought the node {node:?}, so restored nodes cannot follow Consul. It was restored by a version before 0.2.0"
     )
 }
 

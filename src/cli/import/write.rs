@@ -115,7 +115,7 @@ pub async fn commit<'a>(
         409 => {
             let body: Value = response.read().unwrap_or_default();
             let text = body["Errors"][0]["What"].as_str().map_or_else(|| response.text(), String::from);
-            let kind = ErrorKind::received(response.error_kind.as_deref(), &text);
+            let kind = ErrorKind::received(response.error_kind.as_deref());
             Ok(Some(Rejection { text, is_outdated: kind == ErrorKind::StaleIndex }))
         }
         // An object that lictor cannot store.

@@ -465,9 +465,6 @@ fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bo
             "\nThe data is that of the snapshot. Copy your admin.token to {}, and then:",
             admin.display()
         ));
-        lines.push(format!(
-            "  {sudo}lictor join ADDRESS            # on a client agent that still runs 0.2.0, if this host has a new ADDRESS"
-        ));
         lines.push(format!("  {sudo}lictor remove NAME             # each lost server with another name"));
         lines.push(format!("  {sudo}lictor invite -server -uses 2"));
         lines.push("Other datacenters need `lictor force-leave -wan` for the lost servers, and `lictor join -wan` with this address on each of their servers.".into());

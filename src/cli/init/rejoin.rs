@@ -104,11 +104,7 @@ async fn find_order(layout: &Layout, config: &Config, address: &str) -> Result<O
     let name = moved_primary(&layout.data).unwrap_or_else(|| configured.into());
     // After a move, `retry_join_wan` leads to the former primary datacenter, which this host does not leave.
     let joins = config.agent.wan_pool.joining.addresses.iter().filter(|_| name == configured);
-    let primary = Primary {
-        name: name.as_str().into(),
-        joins: joins.filter_map(JoinAddress::ip).collect(),
-        gossip_port: config.serf_wan_port,
-    };
+    let primary = Primary { name: name.as_str().into(), joins: joins.filter_map(JoinAddress::ip).collect() };
     let mover = Mover {
         primary: (config.server && *primary.name != *config.datacenter).then_some(primary),
         datacenter: config.datacenter.as_str().into(),

@@ -65,11 +65,6 @@ impl PastEvents {
                 .with_any("cursor", pages.last().map(|last| &last.next));
             pages.push(client.read(request).await.context("Error reading the history")?);
         }
-        if pages[0].gaps.is_none() {
-            print_error(
-                "The server has an older version of lictor, which keeps only its latest 1,000 events.",
-            );
-        }
         if pages.last().is_some_and(|last| !last.next.is_empty()) {
             print_error("Older events are left out; select them with -until.");
         } else if since.is_some_and(|since| since < pages[0].since) {
@@ -88,11 +83,8 @@ impl PastEvents {
         };
         let mut writes = write_events::read_or_warn(client).await.into_iter().filter(is_wanted).peekable();
 
-        // A server of 0.1.0 does not select by time.
-        let is_selected =
-            |event: &&HistoryEvent| Some(event.time) >= since && until.is_none_or(|it| event.time <= it);
         let mut gaps = pages[0].gaps.iter().flatten().peekable();
-        for event in pages.iter().rev().flat_map(|page| &page.events).filter(is_selected) {
+        for event in pages.iter().rev().flat_map(|page| &page.events) {
             while let Some(gap) = gaps.next_if(|gap| gap.from <= event.time) {
                 print_gap(gap, is_json)?;
             }

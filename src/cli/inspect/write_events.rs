@@ -24,17 +24,11 @@ pub async fn read_or_warn(client: &Client) -> Vec<Value> {
 /// Asks the leader, which has the newest events, or else any server.
 pub async fn read(client: &Client) -> Result<Vec<Value>, ClientError> {
     let request = || Request::get("/v1/operator/events").deadline(SERVER_WAIT);
-    let result = match client.read(request().for_administrator()).await {
+    match client.read(request().for_administrator()).await {
         // `admin.token` may be outdated.
         Err(ClientError::Status(403, _)) => client.read(request().with("stale", "")).await,
         Err(ClientError::Failed(_) | ClientError::Status(500.., _)) => {
             client.read(request().for_administrator().with("stale", "")).await
-        }
-        result => result,
-    };
-    match result {
-        Err(ClientError::Status(404, _)) => {
-            Err(ClientError::Failed("this agent and the leader need lictor 0.4.0".into()))
         }
         result => result,
     }

@@ -36,12 +36,7 @@ struct Policy {
 const PATH: &str = "/v1/operator/external-checks";
 
 pub async fn external_checks(client: Client, flags: ExternalChecks) -> Outcome {
-    let former: Policy = match client.read(Request::get(PATH)).await {
-        Err(ClientError::Status(404, _)) => {
-            return Err(Failure::new("The agent and all servers need lictor 0.3.0 for this"));
-        }
-        result => result.context("Error reading the networks")?,
-    };
+    let former: Policy = client.read(Request::get(PATH)).await.context("Error reading the networks")?;
 
     for network in flags.remove.iter().filter(|network| !former.networks.contains(&network.to_string())) {
         print_error(format_args!("Warning: the list has no entry {network}."));

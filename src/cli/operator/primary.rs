@@ -137,8 +137,7 @@ pub async fn confirm(client: Client, flags: Confirm) -> Outcome {
 
 /// Sends a request, and parses its response. `context` is the start of an error.
 async fn send<T: DeserializeOwned>(client: &Client, request: Request, context: &str) -> Result<T, Failure> {
-    let response = if_found(client.read(request).await).context(context)?;
-    response.ok_or_else(|| Failure::new(format!("{context}: this agent and the servers need lictor 0.4.0")))
+    client.read(request).await.context(context)
 }
 
 fn describe_plan(plan: &MoveReport) -> String {

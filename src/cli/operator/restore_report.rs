@@ -6,16 +6,15 @@ use lictor_io::telemetry::escape_controls;
 /// Number of names that are printed for each kind of change, except for tokens.
 const PRINTED_NAMES: usize = 20;
 
-/// Says which rule applies. A leader with 0.3.0 or earlier sends no report.
-pub fn rule(report: Option<&Report>) -> String {
-    let reason = match report.map_or(Scope::OlderServers, |report| report.scope) {
+/// Says which rule applies.
+pub fn rule(report: &Report) -> String {
+    let reason = match report.scope {
         Scope::Written => {
             return "The snapshot is from this datacenter's own history, so only what operators wrote goes back. Members, sessions and locks stay.".into();
         }
         Scope::Requested => "of -all",
         Scope::FromConsul => "it is from Consul",
         Scope::OtherHistory => "it is not an earlier state of these servers",
-        Scope::OlderServers => "a server runs 0.3.0 or earlier",
     };
     format!("The whole snapshot applies, including its nodes, sessions and locks, because {reason}.")
 }

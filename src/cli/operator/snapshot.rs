@@ -224,9 +224,10 @@ pub async fn restore(client: Client, Restore { accept_loss, all, dry_run, force,
     }
     let response = client.ok(request).await.context("Error restoring snapshot")?;
     let Restored { left_out, report } = serde_json::from_slice(&response.body).unwrap_or_default();
-    print_error(restore_report::rule(report.as_ref()));
-    if let Some(locks) = report.as_ref().and_then(restore_report::locks) {
-        print_error(locks);
+    // Consul sends no report.
+    if let Some(report) = &report {
+        print_error(restore_report::rule(report));
+        restore_report::locks(report).into_iter().for_each(print_error);
     }
     if !left_out.is_empty() {
         print_error(describe(&left_out));
@@ -245,17 +246,10 @@ pub async fn restore(client: Client, Restore { accept_loss, all, dry_run, force,
 }
 
 async fn print_dry_run(client: &Client, request: Request) -> Outcome {
-    let response = match client.ok(request).await {
-        Err(ClientError::Status(404, _)) => {
-            return Err(Failure::new(
-                "Nothing was restored. -dry-run needs 0.4.0 or later on this agent and on the servers.",
-            ));
-        }
-        response => response.context("Error in the dry run")?,
-    };
+    let response = client.ok(request).await.context("Error in the dry run")?;
     let Restored { left_out, report } =
         serde_json::from_slice(&response.body).context("Error in the dry run")?;
-    let mut sections = vec![restore_report::rule(report.as_ref())];
+    let mut sections = Vec::from_iter(report.as_ref().map(restore_report::rule));
     sections.extend(report.as_ref().map(restore_report::differences));
     sections.extend(report.as_ref().and_then(restore_report::locks));
     sections.extend((!left_out.is_empty()).then(|| describe(&left_out)));

@@ -109,11 +109,6 @@ impl ClientAgent {
         self.nodes.refresh(&self.node_name).await.map(drop)
     }
 
-    /// Returns the newest version of commands that all servers understand, as of the last read of a node.
-    pub fn command_version(&self) -> u32 {
-        self.nodes.command_version()
-    }
-
     /// Returns the index at which the servers last changed a service of this agent's node.
     pub fn modified_on_servers(&self, service: &Service) -> u64 {
         self.nodes.modified_on_servers(service)

@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, HashSet},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU32, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
 };
 
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::tokens::agent::AgentTokens;
 use lictor_catalog::{
-    COMMAND_VERSION, Catalog, Command, Key, NodeEntry, Register, RowKey, Secret, Service, Target, Text, fold,
+    Catalog, Command, Key, NodeEntry, Register, RowKey, Secret, Service, Target, Text, fold,
 };
 use lictor_io::mutex::lock;
 use lictor_rpc as rpc;
@@ -35,7 +35,6 @@ struct Shared {
     changed: watch::Sender<u64>,
     /// Indexes at which the servers last changed the services of this agent's node, by ID.
     modified: ArcSwap<BTreeMap<Text, u64>>,
-    command_version: AtomicU32,
     has_reached_a_server: AtomicBool,
 }
 
@@ -47,7 +46,7 @@ impl NodeCache {
     pub fn new(rpc: rpc::Client, own: &Text, tokens: AgentTokens) -> Self {
         let (catalog, writing, changed) = (ArcSwap::default(), Mutex::default(), watch::channel(0).0);
         let (own, modified) = (fold(own).into(), ArcSwap::default());
-        let (command_version, has_reached_a_server) = (COMMAND_VERSION.into(), false.into());
+        let has_reached_a_server = false.into();
         NodeCache(Arc::new(Shared {
             rpc,
             tokens,
@@ -56,7 +55,6 @@ impl NodeCache {
             writing,
             changed,
             modified,
-            command_version,
             has_reached_a_server,
         }))
     }
@@ -108,11 +106,6 @@ impl NodeCache {
         self.0.modified.load().get(&service.id).copied().unwrap_or(0)
     }
 
-    /// Returns the newest version of commands that all servers understood when a node was last read.
-    pub(super) fn command_version(&self) -> u32 {
-        self.0.command_version.load(Ordering::Relaxed)
-    }
-
     /// Returns whether any node has been read since the start.
     pub(super) fn has_reached_a_server(&self) -> bool {
         self.0.has_reached_a_server.load(Ordering::Relaxed)
@@ -123,8 +116,7 @@ impl NodeCache {
     pub async fn refresh(&self, node: &Text) -> Result<bool, CallError> {
         let key: Key = fold(node).into();
         let known = self.expected_digest(&key);
-        let (rows, version) = self.0.rpc.node_and_version(node, &known, self.0.tokens.own()).await?;
-        self.0.command_version.store(version, Ordering::Relaxed);
+        let rows = self.0.rpc.node(node, &known, self.0.tokens.own()).await?;
         self.0.has_reached_a_server.store(true, Ordering::Relaxed);
         Ok(rows.is_some_and(|rows| self.replace(&key, rows)))
     }

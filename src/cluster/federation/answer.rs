@@ -21,7 +21,7 @@ use lictor_rpc::{CallError, Failure, LinkCall, LinkReply};
 /// Why a request gets only a greeting.
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
-    #[error("it needs servers from `lictor init`, all with lictor 0.4.0")]
+    #[error("it needs servers from `lictor init`, all with lictor 0.4.0 or later")]
     NotUpgraded,
     #[error("it has removed the datacenter {0}, or has never invited it")]
     Removed(Text),

@@ -50,7 +50,7 @@ impl Link {
     }
 
     async fn lead(&self, role: &PrimaryRole) {
-        poll(STEADY, || self.raft.command_version() >= VERSION).await;
+        self.raft.wait_for_command_version(VERSION).await;
         while let Err(error) = self.prepare(role).await {
             tracing::debug!(%error, "cannot prepare the link to the other datacenters");
             sleep(STEADY).await;

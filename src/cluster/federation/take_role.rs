@@ -51,7 +51,7 @@ pub enum MoveError {
     )]
     ByHand,
     #[error(
-        "{0} has no copy of the agents' CA; all its servers and those of the primary datacenter need lictor 0.4.0"
+        "{0} has no copy of the agents' CA; all its servers and those of the primary datacenter need lictor 0.4.0 or later"
     )]
     NotLinked(Text),
     #[error("another move is running; try again")]

@@ -304,7 +304,7 @@ impl Duties {
 
         let supervise = async {
             if is_new {
-                // Clients of a new datacenter need the first token. Servers of an older version can delay it.
+                // Clients of a new datacenter need the first token. It waits until the versions of the servers are known.
                 let _prepared_in_time = timeout(ACLS_WAIT, is_prepared).await;
             }
             // Another datacenter does not wait for the primary one.

@@ -83,8 +83,6 @@ struct Progress {
     objects: HashMap<RecordKey, u64>,
     /// Whether the last response lacked the tokens, because of the rights of the replication token.
     lacks_tokens: bool,
-    /// The command version for which the objects were requested.
-    version: u32,
 }
 
 /// How long a request waits for a change.
@@ -201,11 +199,7 @@ impl FromPrimary {
 
     /// Waits for a change in the primary datacenter, and writes it to the catalog.
     async fn copy_next(&self, term: &Term, copied: &mut Progress, job: &Job) -> Result<(), String> {
-        let version = term.command_version();
-        if copied.version != version {
-            // Objects have another form for each version, also those that have not changed.
-            *copied = Progress { version, ..Progress::default() };
-        }
+        let version = term.oldest_known_command_version();
         let Some(export) = self.request(copied.index, version, job).await? else {
             self.set_copy_state(CopyState::Current);
             lock(&self.status).last_success = Some(now());
@@ -228,7 +222,7 @@ impl FromPrimary {
         // A request with index 0 does not wait, but most tables may stay empty forever.
         let index = export.index().max((self.name != ACLS).into());
         let lacks_tokens = !export.tokens_denied.is_empty();
-        *copied = Progress { index, objects: export.keys.into_iter().collect(), lacks_tokens, version };
+        *copied = Progress { index, objects: export.keys.into_iter().collect(), lacks_tokens };
         let has_tokens = self.with_tokens && !lacks_tokens;
         let [policies, roles, tokens] = export.indexes.try_into().unwrap_or([0; 3]);
         let mut status = lock(&self.status);
@@ -262,7 +256,6 @@ impl FromPrimary {
             self.set_copy_state(CopyState::Forbidden);
         }
         Err(match error.status.as_u16() {
-            404 if self.name != ACLS => "its servers have an older version".into(),
             status if error.is_response && secret.0.is_empty() && (self.name == ACLS || status == 403) => {
                 format!("acl.tokens.replication is not set: {error}")
             }

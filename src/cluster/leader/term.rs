@@ -73,9 +73,14 @@ impl Term {
         }
     }
 
-    /// Returns the newest command version that this leader may write.
-    pub fn command_version(&self) -> u32 {
-        self.raft.command_version()
+    /// Waits until this leader may write commands of a version.
+    pub async fn wait_for_command_version(&self, version: u32) {
+        self.raft.wait_for_command_version(version).await;
+    }
+
+    /// Returns the lowest command version of the servers whose version is known.
+    pub fn oldest_known_command_version(&self) -> u32 {
+        self.raft.oldest_known_command_version()
     }
 
     /// Returns the lower-case names of the voters, without this server.

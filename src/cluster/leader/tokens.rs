@@ -77,13 +77,10 @@ pub async fn propose(term: &Term, command: Command) -> Reply {
 
 /// Writes a command as soon as all servers understand it. Never returns if this server is no longer the leader.
 pub async fn try_propose(term: &Term, command: &Command) -> Result<Reply, ProposeError> {
-    loop {
-        match term.propose(command.clone()).await {
-            Err(ProposeError::NoLeader) => std::future::pending().await,
-            // The leader of a new datacenter does not know yet which commands the other servers understand.
-            Err(ProposeError::Unsupported) => sleep(QUICK).await,
-            result => return result,
-        }
+    term.wait_for_command_version(command.version()).await;
+    match term.propose(command.clone()).await {
+        Err(ProposeError::NoLeader) => std::future::pending().await,
+        result => result,
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
     },
     server_member::{ServerMember, ServerMembers},
 };
-use lictor_catalog::{Autopilot, COMMAND_VERSION, Text};
+use lictor_catalog::{Autopilot, COMMAND_VERSION, PREVIOUS_COMMAND_VERSION, Text};
 use lictor_gossip::Status;
 
 /// The health of all servers, and what follows from it.
@@ -464,9 +464,8 @@ fn obstacle(input: &Input, description: &Description) -> Option<String> {
             "it has the data of another datacenter (its ID is {other}, here {own}); to add it, stop it and delete its data directory"
         ));
     }
-    (description.command_version < input.required_version).then(|| {
-        "its version of lictor cannot read the data of this datacenter; to add it, upgrade it".into()
-    })
+    let is_too_old = description.command_version < input.required_version.max(PREVIOUS_COMMAND_VERSION);
+    is_too_old.then(|| "its version of lictor is too old for this datacenter; to add it, upgrade it".into())
 }
 
 /// Returns whether a server has the data of another datacenter. A log with only its first entry, at index 0, contains

@@ -151,7 +151,6 @@ impl VotersTask {
                         continue;
                     }
                     Action::AddLearner(server) => {
-                        raft.prepare_for_version(server.command_version).await;
                         raft.prepare_for_new_server().await;
                         obsolete = former_names(&view.get(), server.node_id);
                         version = server.command_version;
@@ -174,7 +173,7 @@ impl VotersTask {
                     }
                 };
                 let described = change.describe(&raft.servers());
-                let changed = raft.change_with_version(change, version).await;
+                let changed = raft.change_configuration(change, version).await;
                 changes.attempted(String::new, changed.clone().err());
                 match changed {
                     Ok(()) => {

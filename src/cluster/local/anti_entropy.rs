@@ -18,8 +18,7 @@ use super::{
 };
 use crate::AgentTokens;
 use lictor_catalog::{
-    Check, Command, Key, Node, NodeEntry, PORTS_VERSION, Ports, Register, SERF_HEALTH, Service, Target, Text,
-    fold,
+    Check, Command, Key, Node, NodeEntry, Register, SERF_HEALTH, Service, Target, Text, fold,
 };
 
 /// Name of the service that servers register for themselves. Agents never change it.
@@ -103,14 +102,13 @@ impl Write {
 }
 
 /// Returns the commands that update the catalog: first the node, then services with their checks, then other
-/// checks. `entry` is this node in the catalog, and `command_version` the newest one that all servers understand.
+/// checks. `entry` is this node in the catalog.
 pub fn difference(
     local: &mut Local,
     node: &Node,
     entry: Option<&NodeEntry>,
     scope: Scope,
     tokens: &AgentTokens,
-    command_version: u32,
     now: Instant,
 ) -> Vec<Write> {
     if let Some(entry) = entry.filter(|_| scope == Scope::Everything) {
@@ -147,7 +145,7 @@ pub fn difference(
             (Some((own, token)), stored)
                 if local.has_unwritten_tags(id)
                     || crowded.contains(id)
-                    || stored.is_none_or(|stored| !service_is_same(own, stored, command_version)) =>
+                    || stored.is_none_or(|stored| !service_is_same(own, stored)) =>
             {
                 let of_service = (id.clone(), &no_id)..(format!("{id}\0").into(), &no_id);
                 let checks = differing.extract_if(of_service, |(_, check), _| {
@@ -281,12 +279,9 @@ fn node_differs(own: &Node, stored: &Node) -> bool {
         || own.locality != stored.locality
 }
 
-/// Missing named ports are no difference while the servers cannot store them, because another write would not help.
-fn service_is_same(own: &Service, stored: &Service, command_version: u32) -> bool {
+fn service_is_same(own: &Service, stored: &Service) -> bool {
     let Service { created, modified, virtual_address, .. } = *stored;
-    let are_dropped = command_version < PORTS_VERSION && stored.ports.is_empty();
-    let ports = if are_dropped { Ports::default() } else { own.ports.clone() };
-    Service { created, modified, virtual_address, ports, ..own.clone() } == *stored
+    Service { created, modified, virtual_address, ..own.clone() } == *stored
 }
 
 /// Adopts tags from the catalog for services with `enable_tag_override`. This comes before a full comparison, so that

@@ -25,8 +25,7 @@ use super::{
 };
 use crate::{ClientAgent, Cluster, WriteError, affects_all_calls, client::node_cache::read_node, now};
 use lictor_catalog::{
-    COMMAND_VERSION, Command, Key, NodeEntry, Reply, SERF_HEALTH, Service, Subscribe, Topic, WakeReason,
-    Watcher, fold,
+    Command, Key, NodeEntry, Reply, SERF_HEALTH, Service, Subscribe, Topic, WakeReason, Watcher, fold,
 };
 use lictor_check::CheckUpdate;
 use lictor_io::{pace::QUICK, problems::Code};
@@ -138,8 +137,6 @@ impl Registrations {
             sync.has_seen_catalog = true;
             sync.has_unconfirmed_write |= entry.is_some_and(has_checks_of_an_agent);
         }
-        let version = raft.map(|raft| raft.command_version()).or(client.map(ClientAgent::command_version));
-        let version = version.unwrap_or(COMMAND_VERSION);
         let (writes, causes) = {
             let mut state = self.state.lock();
             if scope == Scope::Everything {
@@ -148,9 +145,8 @@ impl Registrations {
                 anti_entropy::adopt_tags(&mut state.local, entry, modified, now());
             }
             let (node, tokens) = (self.node(), self.cluster.tokens());
-            let mut difference = |entry| {
-                anti_entropy::difference(&mut state.local, &node, entry, scope, tokens, version, now())
-            };
+            let mut difference =
+                |entry| anti_entropy::difference(&mut state.local, &node, entry, scope, tokens, now());
             let mut writes = difference(stored_elsewhere.as_deref().or(entry));
             if lags {
                 writes.extend(difference(None));

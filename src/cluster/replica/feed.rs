@@ -96,12 +96,8 @@ struct Follower {
     is_report_due: bool,
     /// Time from which its next batch must have a digest.
     digest_due: Instant,
-    /// See [`ReplicaRequest::compares_digests`].
-    compares_digests: bool,
     /// The newest version of rows that both it and this server know.
     version: u32,
-    /// Whether the last batch said that this server does not lag.
-    was_current: bool,
     /// Number of the last report that it has received.
     reported: u64,
     /// Names of the other datacenters that were sent last.
@@ -240,9 +236,7 @@ impl Feed {
             // The first message says that the follower is up to date.
             is_report_due: true,
             digest_due: Instant::now(),
-            compares_digests: request.compares_digests,
             version: request.version.clamp(OWN_ENCODINGS_VERSION, COMMAND_VERSION),
-            was_current: false,
             reported,
             sent_datacenters: None,
             coordinates: request.wants_coordinates.then_some(None),
@@ -479,13 +473,6 @@ impl Follower {
             return Some(ReplicaPart { is_complete: batch.is_complete, rows, ..ReplicaPart::default() });
         }
         let (mut end, is_complete) = (self.feed.end_of(batch, self.version), batch.is_complete);
-        if std::mem::replace(&mut self.was_current, !end.is_lagging)
-            && end.is_lagging
-            && !self.compares_digests
-        {
-            // An agent of an older version looks for another server only if its stream ends.
-            return None;
-        }
         if batch.ensures_equality() {
             // Usually, a batch for all followers has the next digest sooner. A slow follower may skip that one.
             self.digest_due = Instant::now() + 2 * DIGEST_INTERVAL;
@@ -524,7 +511,7 @@ impl Follower {
                         return Ok(Next::End);
                     } else if confirmed >= Some(start + BEHIND_MAX) {
                         // The content may still be equal, because parts of a catalog skip the indexes of other writes.
-                        self.at = self.at.filter(|_| self.compares_digests).map(|(id, _)| (id, index));
+                        self.at = self.at.map(|(id, _)| (id, index));
                         (self.is_report_due, self.digest_due) = (true, start);
                     } else {
                         // This server may have received fewer entries than the one that the follower had before.

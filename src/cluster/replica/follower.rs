@@ -36,8 +36,8 @@ use lictor_catalog::{
     Text, Topic,
 };
 use lictor_io::{
-    health_timers::REPLICA_LAG_MAX, mutex::lock, problems::Code, supervisor::Supervisor,
-    task::spawn_blocking, telemetry::Metric,
+    health_timers::REPLICA_LAG_MAX, health_timers::REPLICA_REPORT_INTERVAL, mutex::lock, problems::Code,
+    supervisor::Supervisor, task::spawn_blocking, telemetry::Metric,
 };
 use lictor_raft::{
     encoded::replica_row_bytes,
@@ -133,8 +133,8 @@ pub struct ReplicaState {
     pub is_filtered: bool,
     /// Size of the replica in memory.
     pub bytes: u64,
-    /// Interval at which the replica is confirmed. `None` if the server has an older version, which does not say it.
-    pub report_interval: Option<Duration>,
+    /// Interval at which the replica is confirmed.
+    pub report_interval: Duration,
     /// Set in the replica of another datacenter while its new leader has yet to write that hosts have failed.
     pub lacks_failures_since: Option<Instant>,
 }
@@ -149,14 +149,12 @@ impl ReplicaState {
     /// server sends changes, or the replica cannot be used.
     pub fn current_until(&self) -> Option<Instant> {
         let is_followed = self.server.is_some() && !self.is_unusable;
-        let age_max = self.report_interval.map_or(SERVER_TIMEOUT, |interval| interval + REPLICA_LAG_MAX);
+        let age_max = self.report_interval + REPLICA_LAG_MAX;
         self.confirmed.filter(|_| is_followed).map(|confirmed| confirmed + age_max)
     }
 }
 
-/// Interval at which servers of older versions confirm a replica.
-pub(super) const OLD_REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// Longest wait for a message from a server that has an older version, or that has sent no batch yet.
+/// Longest wait for a message from a server that has sent no batch yet.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(25);
 /// Maximum number of rows in the journal of a replica that no other agent follows. After more changes within a second,
 /// events summarize them.
@@ -213,7 +211,7 @@ impl Replica {
             is_unusable: position(&data.received).is_none(),
             is_filtered: !scope.services.is_nil(),
             bytes: data.memory(),
-            report_interval: None,
+            report_interval: REPLICA_REPORT_INTERVAL,
             lacks_failures_since: None,
         };
         Replica(Arc::new(Shared {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use uuid::Uuid;
 
-use super::follower::{OLD_REPORT_INTERVAL, Replica};
+use super::follower::Replica;
 use lictor_catalog::{ReadScope, RowKey, Subscribe};
 use lictor_raft::{Raft, publish::Published};
 
@@ -84,7 +84,7 @@ impl Source for Replica {
     }
 
     fn usual_age(&self) -> Duration {
-        self.state().borrow().report_interval.unwrap_or(OLD_REPORT_INTERVAL)
+        self.state().borrow().report_interval
     }
 
     fn lacks_failures(&self) -> bool {

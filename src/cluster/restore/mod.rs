@@ -44,7 +44,7 @@ pub struct Report {
 /// A restore that is ready for the log.
 pub(crate) struct Plan {
     pub snapshot: Catalog,
-    /// `None` for the command that all versions of lictor understand.
+    /// `None` for a snapshot of Consul.
     pub rule: Option<RestoreRule>,
     pub report: Report,
 }
@@ -67,14 +67,8 @@ pub(crate) enum PlanError {
 }
 
 impl Order {
-    /// Plans the restore of `snapshot`. All servers understand `command_version`, and `now` is in nanoseconds since 1970.
-    pub(crate) fn plan(
-        &self,
-        mut snapshot: Catalog,
-        current: &Catalog,
-        command_version: u32,
-        now: u64,
-    ) -> Result<Plan, PlanError> {
+    /// Plans the restore of `snapshot`. `now` is in nanoseconds since 1970.
+    pub(crate) fn plan(&self, mut snapshot: Catalog, current: &Catalog, now: u64) -> Result<Plan, PlanError> {
         let is_foreign = scope::is_other_installation(&snapshot, current);
         if !self.is_forced && !scope::is_unused(current, now) {
             if is_foreign {
@@ -87,13 +81,12 @@ impl Order {
                 });
             }
         }
-        let knows_rules = command_version >= RestoreRule::VERSION;
-        let scope = Scope::of(&snapshot, current, self.wants_all, knows_rules);
+        let scope = Scope::of(&snapshot, current, self.wants_all);
         let rule = match scope {
             Scope::Written => Some(RestoreRule::Written { is_secondary: self.is_secondary }),
             // The programs that hold locks in Consul still run, and must find their locks here.
             Scope::FromConsul => None,
-            _ => knows_rules.then_some(RestoreRule::Whole),
+            Scope::Requested | Scope::OtherHistory => Some(RestoreRule::Whole),
         };
         if let Some(caller) = self.caller.as_ref().filter(|_| is_foreign || self.is_forced) {
             snapshot = scope::with_token(&snapshot, caller)?;

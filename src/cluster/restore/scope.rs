@@ -19,25 +19,21 @@ pub enum Scope {
     FromConsul,
     /// The servers were wiped, rebuilt or rolled back, or the snapshot is from another datacenter.
     OtherHistory,
-    /// A server has a version that can only replace the whole catalog.
-    OlderServers,
 }
 
 /// Time after `lictor init` in which a datacenter without data counts as new.
 const NEW_TIME: Duration = Duration::from_secs(24 * 3600);
 
 impl Scope {
-    pub(super) fn of(snapshot: &Catalog, current: &Catalog, wants_all: bool, knows_rules: bool) -> Scope {
+    pub(super) fn of(snapshot: &Catalog, current: &Catalog, wants_all: bool) -> Scope {
         if wants_all {
             Scope::Requested
         } else if snapshot.datacenter_id().is_none() && snapshot.consul_origin().is_some() {
             Scope::FromConsul
         } else if !is_earlier_state(snapshot, current) {
             Scope::OtherHistory
-        } else if knows_rules {
-            Scope::Written
         } else {
-            Scope::OlderServers
+            Scope::Written
         }
     }
 }
@@ -137,9 +133,8 @@ mod tests {
             (catalog(None, 5, true), Scope::FromConsul),
         ];
         for (snapshot, expected) in cases {
-            assert_eq!(Scope::of(&snapshot, &current, false, true), expected);
-            assert_eq!(Scope::of(&snapshot, &current, true, true), Scope::Requested);
+            assert_eq!(Scope::of(&snapshot, &current, false), expected);
+            assert_eq!(Scope::of(&snapshot, &current, true), Scope::Requested);
         }
-        assert_eq!(Scope::of(&current, &current, false, false), Scope::OlderServers);
     }
 }

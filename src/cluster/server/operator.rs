@@ -70,7 +70,7 @@ impl super::Server {
                 return self.forget(&lost.name).await;
             }
         };
-        self.raft.change_configuration(Change::Remove(id)).await.map_err(Failure::Other)?;
+        self.raft.change_configuration(Change::Remove(id), None).await.map_err(Failure::Other)?;
         tracing::warn!(?name, "an operator removed a server from the Raft configuration");
         let node_id = peers.iter().find(|peer| peer.id == id).map(|peer| peer.peer.node_id);
         match node_id.and_then(|node_id| self.failed_node(node_id)) {

@@ -24,11 +24,7 @@ pub const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
 impl Poll {
     pub async fn ask(&self, rpc: &Client, server: SocketAddr) -> Result<Description, CallError> {
         lock(&self.0).retain(|_, (arrived, _)| arrived.elapsed() <= ANSWER_AGE_MAX);
-        let mut described = rpc.describe(server).await.inspect_err(|_| self.forget(server))?;
-        // Servers before 0.4.0 send their report only on a separate request.
-        if described.report.is_none() {
-            described.report = rpc.report(server).await.ok();
-        }
+        let described = rpc.describe(server).await.inspect_err(|_| self.forget(server))?;
         lock(&self.0).insert(server, (Instant::now(), Description { problems: Vec::new(), ..described }));
         Ok(described)
     }
@@ -47,7 +43,7 @@ impl Poll {
     /// Returns the last response of a server without its problems. Its clock is advanced to the present.
     pub fn last(&self, server: SocketAddr) -> Option<Description> {
         let (arrived, mut described) = lock(&self.0).get(&server)?.clone();
-        if let Some(secs) = described.report.as_mut().and_then(|report| report.unix_secs.as_mut()) {
+        if let Some(secs) = &mut described.report.unix_secs {
             *secs = secs.saturating_add_unsigned(arrived.elapsed().as_secs());
         }
         (arrived.elapsed() <= ANSWER_AGE_MAX).then_some(described)

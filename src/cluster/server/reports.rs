@@ -96,7 +96,7 @@ pub fn shorten<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> Vec<Probl
     short
 }
 
-/// Text of the entry for the problems that are left out, after their number. Agents of 0.2.0 parse it.
+/// Text of the entry for the problems that are left out, after their number.
 pub const FURTHER: &str = " more of this kind; `lictor status` on each host lists all of its own";
 
 #[cfg(test)]

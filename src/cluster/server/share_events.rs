@@ -19,7 +19,7 @@ impl Server {
     }
 
     pub(super) async fn share_events(self: Arc<Self>) {
-        // Failed calls are retried periodically and not reported, because servers before 0.4.0 reject all of them.
+        // Failed calls are retried periodically, and not reported.
         let driver = Driver::new(&self.supervisor, "sharing events with the other servers")
             .on_change(self.write_events().subscribe())
             .on_change(self.raft.leadership())

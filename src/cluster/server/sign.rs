@@ -68,9 +68,6 @@ impl Server {
     pub fn missing_authority(&self) -> Failure {
         let text = match self.duties.authority.get().and_then(AuthorityTask::error) {
             Some(error) => format!("{NOT_CREATED}: {}", error.text),
-            None if self.raft.command_version() < 5 => {
-                format!("{NOT_CREATED}: it waits until all servers are upgraded")
-            }
             None => NOT_CREATED.into(),
         };
         Failure::WithKind(ErrorKind::NotReady, text)

@@ -20,13 +20,14 @@ use crate::{
     clock::unix_nanos,
     leader::{Term, restore},
     restore::{Order, Plan, Report},
+    write_error::WriteError,
 };
-use lictor_catalog::{Catalog, Subscribe};
+use lictor_catalog::{Catalog, RestoreRule, Subscribe};
 use lictor_io::{
     clock,
     task::{SpawnBoxed, channel_from_blocking, channel_to_blocking, spawn_blocking, wait},
 };
-use lictor_raft::{ArchiveForm, ArchiveHead, Raft, write_archive_as};
+use lictor_raft::{ArchiveForm, ArchiveHead, ProposeError, Raft, write_archive_as};
 use lictor_rpc::Failure;
 
 /// An archive that is being sent.
@@ -154,11 +155,13 @@ impl SnapshotTasks {
     }
 
     async fn plan(&self, raft: &Raft, order: Order, snapshot: Catalog) -> Result<Plan, Failure> {
+        // Otherwise only the last step would fail, after the log has taken all rows.
+        let is_supported =
+            timeout(self.rpc.leader_wait(), raft.wait_for_command_version(RestoreRule::VERSION));
+        is_supported.await.map_err(|_| WriteError::from(ProposeError::Unsupported))?;
         let current = raft.catalog();
-        let version = raft.command_version();
         let now = unix_nanos().unwrap_or(0);
-        let plan =
-            self.tasks.spawn_boxed(spawn_blocking(move || order.plan(snapshot, &current, version, now)));
+        let plan = self.tasks.spawn_boxed(spawn_blocking(move || order.plan(snapshot, &current, now)));
         let plan = plan.await.flatten().map_err(|error| Failure::Other(error.to_string()))?;
         plan.map_err(|error| Failure::Other(error.to_string()))
     }

@@ -73,7 +73,7 @@ impl Server {
                 .as_ref()
                 .is_some_and(|tls| tls.has_expired_certificate()),
             gossip_silence_millis: self.gossip_silence.own().as_millis() as u64,
-            report: Some(self.report()),
+            report: self.report(),
             are_servers_healthy: summary.is_healthy,
             failure_tolerance: summary.failure_tolerance,
             problems: lock(&self.duties.voters.reports).list(self.raft.is_leader(), now()),

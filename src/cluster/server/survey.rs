@@ -10,7 +10,7 @@ pub(super) struct Survey(pub Vec<Surveyed>);
 pub(super) struct Surveyed {
     pub name: Text,
     pub votes: bool,
-    /// `None` if it did not respond. A server with 0.1.0 has an empty report.
+    /// `None` if it did not respond.
     pub report: Option<Report>,
 }
 
@@ -22,7 +22,7 @@ const SHARE_PERCENT_MAX: usize = 110;
 impl Survey {
     /// Returns the voters whose `lictor.external_checks` has another digest.
     pub fn other_external_checks(&self, digest: u32) -> Vec<Text> {
-        let differs = |report: Report| report.external_checks.is_some_and(|other| other != digest);
+        let differs = |report: Report| report.external_checks != digest;
         let others = self.0.iter().filter(|server| server.votes && server.report.is_some_and(differs));
         others.map(|server| server.name.clone()).collect()
     }

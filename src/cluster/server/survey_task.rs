@@ -36,7 +36,7 @@ impl Server {
             unix_secs: Some(unix_secs()),
             has_leader: self.raft.leader().is_some(),
             proxies: own.filter(|member| has_grpc_port(member)).map(|_| self.proxy_streams().count()),
-            external_checks: Some(self.external_checks.digest()),
+            external_checks: self.external_checks.digest(),
         }
     }
 
@@ -133,7 +133,7 @@ impl Server {
         let surveyed = |lictor_raft::Server { id, peer, votes }| {
             let last = self.duties.voters.poll.last(peer.address);
             let last = last.filter(|last| last.datacenter_id.zip(own_id).is_none_or(|(id, own)| id == own));
-            let report = last.map(|last| last.report.unwrap_or_default());
+            let report = last.map(|last| last.report);
             Surveyed {
                 name: peer.name,
                 votes,

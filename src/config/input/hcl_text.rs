@@ -44,17 +44,14 @@ fn render_value(kind: &Kind, indent: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lictor_catalog::syntax::hcl;
+    use lictor_catalog::syntax::{Value, hcl};
 
     fn without_locations(value: Value) -> Value {
         let kind = match value.kind {
             Kind::List(values) => Kind::List(values.into_iter().map(without_locations).collect()),
             Kind::Object(members) => {
-                let strip = |member: Member| Member {
-                    key: member.key,
-                    location: Default::default(),
-                    value: without_locations(member.value),
-                };
+                let strip =
+                    |member: Member| Member { key: member.key, value: without_locations(member.value) };
                 Kind::Object(members.into_iter().map(strip).collect())
             }
             other => other,

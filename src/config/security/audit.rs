@@ -27,7 +27,7 @@ pub fn read(own: &mut Fields) -> Option<Settings> {
 }
 
 /// Turns on the default log of a server that has its directory, unless any file has the block. `lictor init` creates that
-/// directory instead of writing a key, because a key would merge with an operator's block, and 0.3.0 would reject a new one.
+/// directory instead of writing a key, because a key would merge with an operator's block.
 pub fn complete(top: &mut Fields, config: &mut Config) {
     let has_block = top.block("lictor").is_some_and(|mut own| own.peek("audit").is_some());
     let Some(data_dir) = config.data_dir.as_ref().filter(|_| config.server && !has_block) else { return };

@@ -42,7 +42,6 @@ pub struct Service {
     pub address: String,
     /// Consul accepts any number.
     pub port: i64,
-    /// Older servers reject this key, even if it is empty.
     #[serde(deserialize_with = "null_as_default", skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<NamedPort>,
     pub socket_path: String,

@@ -12,9 +12,9 @@ pub struct Viewpoint {
     datacenter: String,
     node: String,
     locality: Locality,
-    /// `None` for an agent whose version has no `prefer`.
+    /// `None` if the request has no viewpoint.
     level: Option<Level>,
-    /// Its `lictor.dns.failover`. `None` before 0.3.0.
+    /// Its `lictor.dns.failover`.
     failover: Option<Vec<String>>,
 }
 

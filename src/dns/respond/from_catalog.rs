@@ -261,7 +261,7 @@ impl<'a> CatalogLookup<'a> {
     }
 
     /// Returns whether a current replica leaves a prepared query to a server. Only servers know the rights of its token,
-    /// and older ones send no network coordinates.
+    /// and the replica may lack the network coordinates.
     fn needs_server(&self, prepared: &lictor_catalog::Query, context: &AnswerContext) -> bool {
         let is_by_distance = !prepared.service.near.is_empty() && self.view.prepared_query.is_none();
         let lacks_coordinates = is_by_distance && !context.knows_distances(prepared);

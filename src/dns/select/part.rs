@@ -18,7 +18,7 @@ pub const STANDINGS: [Standing; 3] = [Standing::Healthy, Standing::Failing, Stan
 pub struct Part {
     /// Number of the instances with each of the [`STANDINGS`].
     pub counts: [u32; 3],
-    /// Number of the instances on hosts that have shut down. Servers before 0.3.0 do not send it.
+    /// Number of the instances on hosts that have shut down.
     pub shut_down: u32,
     /// The records of as many of these instances as fill a response.
     pub answers: [Answer; 3],

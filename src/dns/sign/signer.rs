@@ -268,7 +268,7 @@ impl Writer<'_> {
             return Ok([1 + u16::from(is_queried), 0, 0]);
         }
         let nsecs = around.unwrap_or_else(|| vec![own()]);
-        // An older server or the fallback may have used the name of another zone as the owner.
+        // The fallback may have used the name of another zone as the owner.
         let soa = soa.map(|data| (apex, kind::SOA, data));
         let mut count = 0;
         for (owner, kind, data) in

@@ -31,7 +31,7 @@ use lictor_catalog::{
 /// only one SRV record for an instance with addresses of both families. Both versions have the names of named ports,
 /// because a catalog has none while a server does not know them. Version 3 adds failing instances.
 pub const FORMAT: u32 = 3;
-/// The version of a mark while no service allows failing instances. Servers of 0.1.0 can transfer it, too.
+/// The version of a mark while no service allows failing instances.
 const FORMAT_WITHOUT_FAILING: u32 = 2;
 /// Maximum length of a name as text, without the final dot. Longer names are left out.
 const NAME_CHARS_MAX: usize = 253;

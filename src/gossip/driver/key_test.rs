@@ -1,4 +1,4 @@
-//! Tests whether a member accepts a key, before this one uses it for gossip. It works with all released versions.
+//! Tests whether a member accepts a key, before this one uses it for gossip.
 
 use std::{
     net::SocketAddr,

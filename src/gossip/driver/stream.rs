@@ -23,7 +23,7 @@ use lictor_io::{mutex::lock, net};
 
 /// Maximum size of a decrypted request.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// Maximum size of a decrypted reply. An agent of 0.3.0 sends its whole table in one, with up to 65,536 signed records.
+/// Maximum size of a decrypted reply.
 pub const REPLY_BYTES_MAX: usize = 40 << 20;
 
 /// A stream, opened by either side.

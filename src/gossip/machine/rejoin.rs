@@ -67,7 +67,7 @@ impl Machine {
         }
         // A member that is known to be alive gets the request for the table, if there is one.
         self.request_remaining_rows(now);
-        // Each agent of 0.3.0 replies with its whole table.
+        // One reply is enough to find a large pool again.
         let requests_max = if uptime < interval && self.misses_large_pool() { 1 } else { requests_max };
         let is_alone = self.foca.num_members() == 0;
         self.update_missing(is_alone, now);

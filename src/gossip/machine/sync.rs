@@ -34,7 +34,7 @@ const JOIN_ROWS_PER_SEC_MAX: usize = 10_000;
 pub(super) const PARTIAL_ROWS: usize = 256;
 /// Number of rows besides the servers in a short reply. The receiver can ask one of these members for the table.
 const SHORT_ROWS: usize = 16;
-/// Size from which a reply gets no further bucket. An agent of 0.3.0 accepts 20 MiB.
+/// Size from which a reply gets no further bucket.
 const PAGE_BYTES: usize = 16 << 20;
 /// Rows received in a comparison are forwarded if there are fewer than this. Otherwise, all members are
 /// probably comparing already.
@@ -170,14 +170,7 @@ impl Machine {
             })
         };
         let mine = buckets.iter().flat_map(|bucket| self.table.bucket(*bucket)).map(|entry| entry.row(at));
-        let mut missing = Vec::from_iter(mine.filter(|row| row.id.key != self.me().key && !known(row)));
-        for row in missing.iter_mut().filter(|row| row.is_tombstone()) {
-            // An agent of 0.3.0 with an older record would ignore the removal, because a tombstone has no proof.
-            if theirs.get(&row.id.key).is_some_and(|their_row| their_row.state != State::Pruned) {
-                row.record = None;
-            }
-        }
-        missing
+        mine.filter(|row| row.id.key != self.me().key && !known(row)).collect()
     }
 
     /// Processes rows from a comparison. The more of them are new, the sooner the next comparison follows.

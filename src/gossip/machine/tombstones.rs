@@ -1,7 +1,7 @@
 //! Limits the cost of removed members. They are remembered for days, because a member that was cut off would bring them back.
 //!
 //! A tombstone is the record of such a member without its tags and its proof. It keeps the version, so that the digest of the
-//! table is the same as on agents of 0.3.0, which keep whole records.
+//! table is the same as on agents that still have the whole record.
 
 use std::{cmp::Reverse, time::Instant};
 
@@ -11,7 +11,7 @@ use crate::{
     wire::stream::{Row, State},
 };
 
-/// Time for which a removed member keeps its whole record. An agent of 0.3.0 that has missed it needs its proof.
+/// Time for which a removed member keeps its whole record.
 const WHOLE_RECORD_SECS: u32 = 600;
 
 impl Machine {
@@ -59,7 +59,7 @@ impl Machine {
     }
 
     /// Returns whether a record is due to lose its tags. Without proofs it keeps them, because its member can return with the
-    /// same version, and an agent of 0.3.0 would then keep the tombstone.
+    /// same version.
     fn becomes_tombstone(&self, state: State, age_secs: u32) -> bool {
         state == State::Pruned && age_secs >= WHOLE_RECORD_SECS && self.table.requires_proof
     }

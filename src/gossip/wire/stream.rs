@@ -15,8 +15,8 @@ use lictor_catalog::Text;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Asks for all members that the sender does not know. `me` is the sender itself. `sums`: digests of the
-    /// parts of its member table, four bytes each. Empty if the sender wants all members. With one further byte, which
-    /// 0.3.0 ignores, the sender needs only the servers of a large pool.
+    /// parts of its member table, four bytes each. Empty if the sender wants all members. With one further byte,
+    /// the sender needs only the servers of a large pool.
     Sync {
         me: Row,
         join: bool,

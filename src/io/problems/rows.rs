@@ -39,7 +39,7 @@ macro_rules! table {
             $($code:ident = $name:literal, $summary:literal, $advice:literal;)+
         }
     )+) => {
-        /// A group of problems. Agents and commands before 0.3.0 know only the kind of a problem.
+        /// A group of problems.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Kind {
             $($kind,)+

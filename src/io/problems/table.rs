@@ -4,7 +4,7 @@
 //! A row has a code, what is wrong, and what an operator can do. Released names never change.
 //!
 //! A new row that fits no other kind belongs to `work_fails`, or to `unsupported` if it is a note. Never add a kind of
-//! note, because the command of 0.2.0 exits with 1 for each kind that it does not know.
+//! note, because the command of the previous release exits with 1 for each kind that it does not know.
 
 use super::rows::{KindRow, Row, Severity, table};
 
@@ -76,6 +76,9 @@ table! {
         AclsNotCopied = "acls_not_copied",
             "the leader cannot copy the tokens, policies and roles of the primary datacenter, so changes of permissions do not apply here",
             "test the connection to that datacenter; in a setup by hand, also give acl.tokens.replication of the servers the rule acl = \"write\"";
+        AclsNotExported = "acls_not_exported",
+            "another datacenter has a server that is too old to store the ACLs, so revocations and other changes of permissions do not arrive there",
+            "upgrade all its servers";
         ConfigEntriesNotCopied = "config_entries_not_copied",
             "the leader cannot copy from the primary datacenter, so intentions and config entries may be outdated",
             "test the connection to that datacenter, and the permissions of acl.tokens.replication of the servers";
@@ -419,15 +422,15 @@ table! {
         NotificationFailed = "notification_failed",
             "a status watch cannot deliver its message, and keeps trying",
             "check the receiver and the watch, and run `lictor watch -test` on this host";
-        IntentionPolicyUnknown = "intention_policy_unknown",
-            "this agent is too old for default_intention_policy = deny, so it may allow connections that no intention matches",
-            "upgrade it, and set that key there";
+        AgentsTooOld = "agents_too_old",
+            "agents run a version before 0.4.0, beside which this one is not tested",
+            "upgrade them, or remove them with `lictor remove`";
         WorkHangs = "work_hangs",
             "a background task of this agent has not finished for two minutes",
             "check its disk and its log, and restart it if the problem stays";
         EphemeralHostsNotRemoved = "ephemeral_hosts_not_removed",
             "the leader cannot remove the ephemeral hosts that are gone",
-            "check that the primary datacenter has a leader, and that its servers have lictor 0.2.0";
+            "check that the primary datacenter has a leader";
         DatacenterIncomplete = "datacenter_incomplete",
             "the first server cannot complete the new datacenter",
             "look at its log";
@@ -583,12 +586,12 @@ table! {
     }
 
     /// The agent runs with `-ignore-security-key`, and without these keys. Or it is a server whose port 8300 accepts other
-    /// hosts without TLS. Or the gossip key can pose as any host, because [some hosts have
-    /// 0.1.0](older-versions.md#host-keys). Client agents show only their own and that of the leader.
+    /// hosts without TLS. Or the gossip key can pose as any host, because [some hosts have no
+    /// key yet](older-versions.md#host-keys). Client agents show only their own and that of the leader.
     SecurityIgnored = "security_ignored", Note, is_counted: true {
         GossipKeyUnmanaged = "gossip_key_unmanaged",
             "the gossip key can pose as any host, and neither `lictor remove` nor `lictor rotate` changes it",
-            "upgrade all hosts to 0.2.0, and invite or remove the others";
+            "start the hosts that have no key yet with this version, and invite or remove the others";
         SecurityKeysIgnored = "security_keys_ignored",
             "some settings do not secure this agent, because of -ignore-security-key",
             "replace these settings, and remove the flag";
@@ -604,12 +607,8 @@ table! {
             "create one with `sudo lictor acl token create -for PROGRAM`";
     }
 
-    /// Any other note. The command of 0.2.0 takes each kind that it does not know for a problem, so later notes have this
-    /// kind.
+    /// Any other note. A command takes each kind that it does not know for a problem, so new notes have this kind.
     Unsupported = "unsupported", Note, is_counted: false {
-        Unsupported = "unsupported",
-            "an agent is too old to report its problems",
-            "upgrade the agents";
         DefaultAuditIncomplete = "default_audit_incomplete",
             "lines are missing in the default audit log",
             "if you need all of them, set lictor.audit.file to a file on another disk";

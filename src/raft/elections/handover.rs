@@ -90,7 +90,7 @@ impl Raft {
         let send = |request| {
             timeout(timing.lost, self.network.send(target.id, &target.peer, Lane::Control, request))
         };
-        // Servers of earlier versions know no resignation. They can be elected, and vote, when their lease has ended.
+        // A server that misses the resignation can be elected, and vote, when its lease has ended.
         let lease = sleep(timing.vote_wait() + timing.lease / 10);
         let _may_be_unknown = tokio::join!(send(Request::Resigned { vote: vote.into() }), lease);
         let error = match send(Request::TakeOver).await {

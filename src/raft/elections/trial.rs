@@ -64,8 +64,7 @@ async fn reaches_majority(network: &Network, electorate: &Electorate, limit: Dur
     let mut passed: Vec<ServerId> = vec![network.id()];
     while !electorate.voters.is_majority(&passed) {
         match responses.next().await {
-            // A server of an earlier version rejects the probe after it has received all of it.
-            Some((server, Ok(Response::Probed { .. }) | Err(LaneError::Rejected(_)))) => passed.push(server),
+            Some((server, Ok(Response::Probed { .. }))) => passed.push(server),
             Some(_) => {}
             None => return false,
         }

@@ -93,7 +93,7 @@ impl LeaderCheck<'_> {
     }
 
     async fn judge(&self, doubt: Doubt, leader: ServerId, address: SocketAddr) -> Verdict {
-        // Ask the leader. One before 0.4.0 cannot respond.
+        // Ask the leader.
         let configuration = self.consensus.server_metrics().borrow().membership_config.clone();
         let voters = configuration.membership().get_joint_config().clone();
         let last = self.log.committed();

@@ -30,7 +30,7 @@ pub struct Envelope {
     /// ID of the sender's datacenter. `None` if the sender has no data yet.
     #[serde(default)]
     pub datacenter: Option<Uuid>,
-    /// Whether the sender is the only voter of its log. Servers before 0.4.0 do not send it.
+    /// Whether the sender is the only voter of its log.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_only_voter: bool,
     pub request: Request,
@@ -44,7 +44,7 @@ pub enum Request {
         /// Log index of the last entry that the leader has applied. `None` if it was just elected, so that its own
         /// catalog may lack confirmed writes.
         applied: Option<u64>,
-        /// That entry with its term. Servers before 0.3.0 do not send it.
+        /// That entry with its term.
         #[serde(default)]
         committed: Option<StoredLogId>,
         /// The leader cannot commit, or is slow. It asks each voter for a trial with this time limit.

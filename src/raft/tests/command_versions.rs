@@ -4,7 +4,7 @@ use super::{
     cluster::{Cluster, peer},
     *,
 };
-use lictor_catalog::{AclWrite, COMMAND_VERSION, NamedPort};
+use lictor_catalog::{AclWrite, COMMAND_VERSION};
 
 /// Starts three servers, and stores these versions for them.
 async fn cluster_with(versions: [Option<u32>; 3]) -> Cluster {
@@ -12,7 +12,7 @@ async fn cluster_with(versions: [Option<u32>; 3]) -> Cluster {
     let leader = &cluster.servers[&cluster.leader().await];
     for (number, version) in (1..).zip(versions) {
         let update = Change::Update(cluster.servers[&number].id(), peer(number));
-        leader.change_with_version(update, version).await.unwrap();
+        leader.change_configuration(update, version).await.unwrap();
     }
     cluster
 }
@@ -55,7 +55,10 @@ async fn dead_server_of_an_older_or_unknown_version_prevents_new_commands_until_
         let old = cluster.servers[&3].id();
         cluster.kill(3).await;
         assert_eq!(write_acls(&cluster).await, Err(ProposeError::Unsupported));
-        cluster.servers[&cluster.leader().await].change_configuration(Change::Remove(old)).await.unwrap();
+        cluster.servers[&cluster.leader().await]
+            .change_configuration(Change::Remove(old), None)
+            .await
+            .unwrap();
         assert_eq!(write_acls(&cluster).await, Ok(()));
     }
 }
@@ -71,28 +74,19 @@ async fn commands_that_the_catalog_already_needs_are_written_without_stored_vers
     assert_eq!(write_acls(&cluster).await, Ok(()));
 }
 
-/// An unknown version is usually known a moment later, so the caller must repeat the write instead of losing its ports.
 #[tokio::test(start_paused = true)]
-async fn named_ports_are_removed_only_for_a_server_that_is_known_to_be_older() {
-    for (version, expected) in
-        [(None, Err(ProposeError::Unsupported)), (Some(6), Ok((80, 0))), (Some(7), Ok((80, 1)))]
-    {
-        let mut cluster = cluster_with([Some(COMMAND_VERSION), Some(COMMAND_VERSION), version]).await;
-        cluster.kill(3).await;
+async fn wait_for_a_version_ends_when_the_last_server_has_it() {
+    for (version, oldest_known) in [(None, COMMAND_VERSION), (Some(7), 7)] {
+        let cluster = cluster_with([version; 3]).await;
         let leader = &cluster.servers[&cluster.leader().await];
-        let ports = vec![NamedPort { name: "http".into(), port: 80, default: true }].into();
-        let service = Some(Service { name: "web".into(), port: 80, ports, ..Service::default() });
-        let node = Node { name: "ash".into(), ..Node::default() };
-        let written = leader
-            .propose(
-                Command::Register(Register { node, service, ..Register::default() }.into()),
-                Proposer::Agent,
-            )
-            .await;
-        let stored = written.map(|_| {
-            let service = leader.catalog().node("ash").unwrap().instance("web").unwrap().service.clone();
-            (service.port, service.ports.len())
-        });
-        assert_eq!(stored, expected, "{version:?}");
+        assert_eq!(leader.oldest_known_command_version(), oldest_known);
+        let wait =
+            || tokio::time::timeout(Duration::from_secs(5), leader.wait_for_command_version(COMMAND_VERSION));
+        assert!(wait().await.is_err(), "{version:?}");
+        for number in 1..=3 {
+            let update = Change::Update(cluster.servers[&number].id(), peer(number));
+            leader.change_configuration(update, Some(COMMAND_VERSION)).await.unwrap();
+        }
+        assert!(wait().await.is_ok(), "{version:?}");
     }
 }

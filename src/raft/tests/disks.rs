@@ -619,9 +619,9 @@ async fn recovered_server_is_the_only_voter() {
         raft.propose(register("ash", port), Proposer::Agent).await.unwrap().unwrap();
     }
     let lost = Peer { address: ([10, 0, 0, 9], 8300).into(), ..Peer::default() };
-    raft.change_configuration(Change::AddLearner(9, lost)).await.unwrap();
+    raft.change_configuration(Change::AddLearner(9, lost), None).await.unwrap();
     // This never returns, because the other voter does not confirm it.
-    let promoted = raft.change_configuration(Change::Promote(9));
+    let promoted = raft.change_configuration(Change::Promote(9), None);
     let _unconfirmed = timeout(Duration::from_millis(100), promoted).await;
     let (before, index) = (rows_as_text(&raft.catalog()), raft.catalog().index());
     let id = raft.id();

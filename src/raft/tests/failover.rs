@@ -279,8 +279,8 @@ async fn servers_are_added_and_removed() {
         cluster.launch(number).await;
         let id = cluster.servers[&number].id();
         let leader = &cluster.servers[&1];
-        leader.change_configuration(Change::AddLearner(id, peer(number))).await.unwrap();
-        leader.change_configuration(Change::Promote(id)).await.unwrap();
+        leader.change_configuration(Change::AddLearner(id, peer(number)), None).await.unwrap();
+        leader.change_configuration(Change::Promote(id), None).await.unwrap();
     }
     cluster.write("ash", 81).await;
     cluster.converge().await;
@@ -288,7 +288,7 @@ async fn servers_are_added_and_removed() {
     cluster.write("ash", 82).await;
     let leader = cluster.leader().await;
     let first = cluster.disks[&1].id();
-    cluster.servers[&leader].change_configuration(Change::Remove(first)).await.unwrap();
+    cluster.servers[&leader].change_configuration(Change::Remove(first), None).await.unwrap();
     assert_eq!(cluster.servers[&leader].servers().len(), 2);
 }
 
@@ -308,7 +308,7 @@ async fn new_server_gets_a_snapshot_instead_of_a_long_log() {
     cluster.launch(2).await;
     let id = cluster.servers[&2].id();
     cluster.servers[&1].prepare_for_new_server().await;
-    cluster.servers[&1].change_configuration(Change::AddLearner(id, peer(2))).await.unwrap();
+    cluster.servers[&1].change_configuration(Change::AddLearner(id, peer(2)), None).await.unwrap();
     cluster.converge().await;
     assert!(cluster.servers[&2].stats().snapshot.0 > 5);
 
@@ -603,13 +603,13 @@ async fn interrupted_change_of_the_voters_can_be_completed() {
     cluster.launch(4).await;
     let leader = cluster.servers[&cluster.leader().await].raft.clone();
     let new = cluster.servers[&4].id();
-    leader.change_configuration(Change::AddLearner(new, peer(4))).await.unwrap();
+    leader.change_configuration(Change::AddLearner(new, peer(4)), None).await.unwrap();
     let voter_sets = || {
         let metrics = leader.consensus.server_metrics();
         metrics.borrow().membership_config.membership().get_joint_config().len()
     };
     let promotion = async {
-        let _not_finished = leader.change_configuration(Change::Promote(new)).await;
+        let _not_finished = leader.change_configuration(Change::Promote(new), None).await;
     };
     tokio::select! {
         () = promotion => panic!("the change was completed"),

@@ -17,7 +17,7 @@ use super::{
     reserve::may_use_reserve,
 };
 use crate::{Leadership, ProposeError, Raft, storage::disk_space::Space};
-use lictor_catalog::{Command, PORTS_VERSION, Reply, Subscribe};
+use lictor_catalog::{Command, Reply, Subscribe};
 use lictor_io::mutex::lock;
 use lictor_rpc::Actor;
 
@@ -235,14 +235,10 @@ impl Writer {
         let Leadership::Leads { term } = *self.leadership.borrow_and_update() else {
             return reject(batch, ProposeError::NoLeader);
         };
-        let (mut batch, outdated): (Vec<_>, Vec<_>) =
+        let (batch, outdated): (Vec<_>, Vec<_>) =
             batch.into_iter().partition(|proposal| proposal.term.is_none_or(|valid| valid == term));
         reject(outdated, ProposeError::NoLeader);
         let version = self.raft.command_version();
-        if version < PORTS_VERSION && self.raft.has_server_before(PORTS_VERSION) {
-            // An instance must not be missing from DNS during an upgrade. Its agent writes the ports later.
-            batch.iter_mut().for_each(|proposal| proposal.command.remove_named_ports());
-        }
         let (batch, unsupported): (Vec<_>, Vec<_>) =
             batch.into_iter().partition(|proposal| proposal.command.version() <= version);
         reject(unsupported, ProposeError::Unsupported);

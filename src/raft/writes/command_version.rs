@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 use crate::{Raft, ServerId};
 use lictor_catalog::{COMMAND_VERSION, COMMAND_VERSION_MIN, Subscribe};
+use lictor_io::pace::{QUICK, poll};
 
 impl Raft {
     /// Returns the newest command version that a leader may write.
@@ -20,10 +21,15 @@ impl Raft {
         if oldest == COMMAND_VERSION { oldest } else { oldest.max(self.required_command_version()) }
     }
 
-    /// Returns whether a server is known to have a command version below this one. The versions of the first servers
-    /// are unknown for a moment after a datacenter is created.
-    pub(crate) fn has_server_before(&self, version: u32) -> bool {
-        self.command_versions().into_values().flatten().any(|known| known < version)
+    /// Waits until all servers are known to understand a command version. The Raft configuration lacks their versions for a
+    /// moment after a datacenter is created, and has outdated ones after an upgrade.
+    pub async fn wait_for_command_version(&self, version: u32) {
+        poll(QUICK, || self.command_version() >= version).await;
+    }
+
+    /// Returns the lowest command version of the servers whose version is known.
+    pub fn oldest_known_command_version(&self) -> u32 {
+        self.command_versions().into_values().flatten().fold(COMMAND_VERSION, u32::min)
     }
 
     /// Returns the command version that a server needs for the data that the catalog already has. An older server

@@ -19,7 +19,7 @@ use super::{
     watch::Watch,
 };
 use crate::faults::Faults;
-use lictor_catalog::{Command, PORTS_VERSION, RowKey, Subscribe, Table, Text, Topic, WakeReason, Watcher};
+use lictor_catalog::{Command, RowKey, Subscribe, Table, Text, Topic, WakeReason, Watcher};
 use lictor_cluster::{Cluster, Term};
 use lictor_io::{
     problems::Code,
@@ -165,10 +165,7 @@ impl Leader<'_> {
                     }
                     None => mirror.mark_all(),
                 }
-                match self.raft.command_version() {
-                    PORTS_VERSION.. => mirror.commands(&catalog),
-                    _ => Err("a server has an older version of lictor; upgrade all servers".into()),
-                }
+                mirror.commands(&catalog)
             };
             if mirror.needs_nodes {
                 needs_nodes.notify_one();

@@ -30,9 +30,9 @@ fn page_has_each_row_of_the_table() {
     check("problems", &page, &Vec::from_iter(repeated.map(|code| format!("{code:?} repeats a name"))));
 }
 
-/// That command exits with 1 for any other kind, and agents of 0.2.0 pass on nothing but the kind.
+/// That command exits with 1 for any other kind.
 #[test]
-fn notes_have_the_kinds_that_the_command_of_020_takes_for_notes() {
+fn notes_have_the_kinds_that_the_released_command_takes_for_notes() {
     let released = "check_not_run container_note mixed_versions read_replica_votes replica_near_limit \
         security_ignored token_missing unsupported";
     assert_eq!(kinds(|kind| kind.severity == Severity::Note), released.split(' ').collect());

@@ -161,10 +161,10 @@ fn older_servers_take_no_part_in_the_link() {
         invitation: oak.invite(&["-server"]).parse::<InvitationLine>().unwrap().secret,
         node: "ivy".into(),
         token: Secret(Uuid::max().to_string().into()),
-        agent: Some(HostAgent { key: Uuid::max(), version: "0.3.0".into(), ..HostAgent::default() }),
+        agent: None,
     };
     assert!(
-        matches!(ask(oak.address, join), Ok(HostResponse::Refused(text)) if text.contains("expected 0.4.0"))
+        matches!(ask(oak.address, join), Ok(HostResponse::Refused(text)) if text.contains("has sent no key"))
     );
 }
 

@@ -191,20 +191,6 @@ fn withdrawal_removes_the_node_only_in_its_datacenter_and_only_once() {
 }
 
 #[test]
-fn server_without_a_key_cannot_join_a_primary_datacenter_that_stores_keys() {
-    let catalog = hosts_with_keys();
-    for (invitation, origin, agent, expected) in [
-        ("server dc1", "dc1", None, Some(JoinError::OldServer)),
-        ("server dc1", "dc1", Some(HostAgent::default()), None),
-        ("client dc1", "dc1", None, None),
-        ("server dc2", "dc2", None, None),
-    ] {
-        let candidate = Candidate { agent, ..candidate(invitation, "yew", secret("yew"), origin) };
-        assert_eq!(check(&catalog, &Members::new(), &candidate).err(), expected, "{invitation}");
-    }
-}
-
-#[test]
 fn only_the_own_token_of_a_current_host_makes_it_leave() {
     let catalog = hosts();
     for (token, expected) in

@@ -102,13 +102,8 @@ fn secondary_datacenter_ends_each_token_that_could_create_or_become_a_privileged
 }
 
 #[test]
-fn datacenter_of_an_earlier_release_copies_the_tokens_of_hosts_without_their_keys() {
+fn export_does_not_suit_servers_that_would_drop_the_keys_of_hosts() {
     let catalog = hosts_with_keys();
-    let keys = [7, 8].map(|version| {
-        let mut export = catalog.export_acls(0, true).unwrap();
-        export.adapt_to(version, true, &catalog);
-        let has_key = |row: &&AclRow| matches!(row, AclRow::Token(token) if token.host.as_ref().is_some_and(|host| host.agent.is_some()));
-        export.difference(&Catalog::default()).rows.iter().filter(has_key).count()
-    });
-    assert_eq!(keys, [0, 3]);
+    let export = catalog.export_acls(0, true).unwrap();
+    assert_eq!([7, 8].map(|version| export.suits(version, true, &catalog)), [false, true]);
 }

@@ -29,7 +29,7 @@ use lictor_io::{
 };
 use lictor_rpc::{HostSecrets, KeyStep};
 
-/// How long an agent still proves its record after a host with 0.1.0 was invited. Members that still require proofs would
+/// How long an agent still proves its record after the servers have stopped managing the keys. Members that still require proofs would
 /// otherwise ignore the record that announces this change.
 const LAST_PROOFS: Duration = Duration::from_secs(5);
 

@@ -455,7 +455,6 @@ impl Follower {
         } else {
             self.search.fetched = None;
         }
-        secrets.is_ephemeral = secrets.is_ephemeral.or(keeper.is_ephemeral());
         self.has_credential = keeper.is_credential_current(&secrets);
         for pool in &mut self.pools {
             let (keys, is_shared) =

@@ -144,13 +144,13 @@ impl Drop for Audited {
 
 fn error_kind(reply: &Reply) -> Option<ErrorKind> {
     let (_, kind) = reply.headers.iter().find(|(name, _)| name.as_str() == ErrorKind::HEADER)?;
-    Some(ErrorKind::received(kind.to_str().ok(), ""))
+    Some(ErrorKind::received(kind.to_str().ok()))
 }
 
 fn outcome_of(status: StatusCode, kind: Option<ErrorKind>) -> audit::Outcome {
     let outcome = match kind {
         _ if status.is_success() => audit::Outcome::new(Verdict::Ok),
-        // Released servers do not send an `ErrorKind`.
+        // Some refusals have only their status.
         None if status == StatusCode::FORBIDDEN => audit::Outcome::new(Verdict::Denied),
         kind => audit::Outcome::of_error(kind.unwrap_or(ErrorKind::Other)),
     };

@@ -97,7 +97,7 @@ pub fn into_parts(response: Response<ResponseBody>) -> (HttpResponse, Pieces) {
 }
 
 /// Returns a blocking query with another wait, or unchanged if `wait` is `None`. With zero, it does not wait at all.
-/// The parameters are rewritten, because released servers read the wait only from there.
+/// The parameters are rewritten, because servers read the wait only from there.
 pub fn with_wait(request: &HttpRequest, wait: Option<Duration>) -> HttpRequest {
     let uri = match wait {
         None => return request.clone(),

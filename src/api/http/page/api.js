@@ -21,12 +21,6 @@ const LEADER_TIME = 5_000;
 /** Timeout of a read from the leader, in ms. After it, any server may answer, because there may be no leader. */
 const LEADER_TIMEOUT = 1_500;
 const EVENT_WAIT_SECS = 60;
-/** Kinds of errors by their texts. They apply only to released servers, which send no `X-Lictor-Error`. */
-const RELEASED_TEXTS = Object.entries({
-  "may-have-happened": /leadership lost|may still happen|server does not respond|i\/o deadline reached|stream closed$/,
-  "unknown-token": /ACL not found/,
-  "mesh-disabled": /Connect must be enabled/,
-});
 
 /** What the agent says about itself. */
 export const Agent = createContext(/** @type {AgentOverview} */ ({}));
@@ -69,10 +63,9 @@ export function setToken(token) {
  */
 export const pathOf = (path, parameters = {}) => path + queryOf({ dc: view().dc, ...parameters, stale: "" });
 
-/** @param {string} message @param {number} status @param {string | null} [sent] the kind @returns {Failure} */
-function failure(message, status, sent) {
-  const kind = sent ?? RELEASED_TEXTS.find(([, text]) => text.test(message))?.[0];
-  return Object.assign(new Error(message), { status, kind });
+/** @param {string} message @param {number} status @param {string | null} [kind] @returns {Failure} */
+function failure(message, status, kind) {
+  return Object.assign(new Error(message), { status, kind: kind ?? undefined });
 }
 
 /** @param {string} path @param {RequestInit} options */

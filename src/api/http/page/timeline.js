@@ -25,12 +25,10 @@ const STATES_MAX = 5;
 export function Timeline({ subject }) {
   const minutes = [...PERIODS.keys()].find((minutes) => String(minutes) === view().minutes) ?? DAY_MINUTES;
   const history = useData(pathOf("/v1/health/history", { ...subject, since: `${minutes}m` }));
-  // Servers of 0.1.0 list no gaps, and lack the other routes.
-  const isStored = Boolean(history.data?.Gaps);
   /** @type {Loaded<InstanceHistories>} */
-  const week = useData(isStored ? pathOf("/v1/health/history/instances", { ...subject, since: "7d" }) : undefined);
+  const week = useData(pathOf("/v1/health/history/instances", { ...subject, since: "7d" }));
   /** @type {Loaded<{ Checks: CheckHistory[] }>} */
-  const current = useData(isStored ? pathOf("/v1/health/history/checks", subject) : undefined);
+  const current = useData(pathOf("/v1/health/history/checks", subject));
   const select = (/** @type {FieldEvent} */ event) =>
     navigate({ ...view(), minutes: event.target.value, events_from: null });
   const periods = html`<select aria-label="Period" value=${minutes} onChange=${select}>
@@ -38,11 +36,10 @@ export function Timeline({ subject }) {
   </select>`;
   const lanes = (/** @type {InstanceHistories} */ data) =>
     html`<${Lanes} history=${data} checks=${current.data?.Checks ?? []} minutes=${minutes} namesNode=${"service" in subject} />`;
-  const show = (/** @type {HealthHistory} */ { Since, Events: events, Gaps = [] }) => {
+  const show = (/** @type {HealthHistory} */ { Since, Events: events, Gaps }) => {
     const [gap, start] = [Gaps.at(-1), Math.max(Date.parse(Since), Date.now() - minutes * 60_000)];
     return html`
-      ${isStored && html`<${Show} from=${week}>${lanes}<//>`}
-      ${!isStored && html`<p class="note">This server has an older version, which keeps only its latest changes.</p>`}
+      <${Show} from=${week}>${lanes}<//>
       ${gap && html`<p class="note">The history has ${count(Gaps.length, "gap")}, most recently from ${timeText(gap.From)} to ${timeText(gap.Until)}: ${gap.Reason}.</p>`}
       ${events.length === 0 && !gap && html`<${Empty} text="Nothing has changed since ${timeText(start)}." />`}
       <${Events} events=${events} rows=${EVENT_ROWS} />

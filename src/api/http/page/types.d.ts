@@ -42,7 +42,7 @@ type Counts = { Instances: number; Passing: number; Warning: number; Critical: n
 type Part<T> = { Total: number; Failing: number; Matching: number; Items: T[] };
 type ServiceSummary = Counts & { Name: string; Tags: string[] };
 type NodeSummary = { Node: string; Address: string; Status: string; Instances: number };
-/** Servers before 0.2.0 send none of these. */
+/** A node without an agent has none of these. */
 type NodeAgent = { Role?: string; Version?: string; ServerPort?: number };
 type Check = Record<"CheckID" | "Name" | "Status" | "Output" | "Node" | "ServiceName" | "ServiceID", string> & {
   Notes?: string;

@@ -31,8 +31,6 @@ export function Outages({ name }) {
 export function Users({ name }) {
   /** @type {Loaded<UserList>} */
   const users = useData(pathOf(`/v1/health/users/${encodeURIComponent(name)}`));
-  // Servers before 0.4.0 lack the route.
-  if (users.error?.status === 404) return null;
   const row = (/** @type {User} */ { Node, LastLookup, Names }) => [
     html`<${NodeLink} name=${Node} />`,
     html`<time datetime=${LastLookup}>${timeText(LastLookup)}</time>`,

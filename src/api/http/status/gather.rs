@@ -162,12 +162,12 @@ async fn read_present<S: Source>(source: &S) -> Result<Facts, S::Error> {
         source.get("/v1/health/names", &[], TIMEOUT),
         read_leader(source),
     );
-    // An older server lacks the route, and an operator can block it. A missing leader is reported already.
+    // An operator can block the route. A missing leader is reported already.
     if let Err(error) = &names
-        && !matches!(S::status(error), StatusCode::NOT_FOUND | StatusCode::FORBIDDEN)
+        && S::status(error) != StatusCode::FORBIDDEN
         && !server_problems.iter().any(|problem| problem.is(Kind::Unknown))
     {
-        server_problems.extend(not_known(Code::Unknown, "the names in use", &error.to_string()));
+        server_problems.extend(not_known("the names in use", &error.to_string()));
     }
     Ok(Facts {
         overview: overview?.value,
@@ -202,7 +202,7 @@ async fn read_leader<S: Source>(source: &S) -> (Option<String>, Vec<Problem>) {
         result = source.get("/v1/operator/problems", &[("unchecked", "")], TIMEOUT) => {
             problems_or_reason::<S>(result, "the servers")
         }
-        () = has_no_leader => not_known(Code::Unknown, "the servers", "No cluster leader"),
+        () = has_no_leader => not_known("the servers", "No cluster leader"),
     };
     match leader.await {
         // The leader may have changed while the request for the problems was held.
@@ -226,15 +226,12 @@ fn problems_or_reason<S: Source>(
 ) -> Vec<Problem> {
     match result {
         Ok(problems) => problems.value,
-        Err(error) if S::status(&error) == StatusCode::NOT_FOUND => {
-            not_known(Code::Unsupported, owner, "an older version of lictor does not report it")
-        }
-        Err(error) => not_known(Code::Unknown, owner, &error.to_string()),
+        Err(error) => not_known(owner, &error.to_string()),
     }
 }
 
-fn not_known(code: Code, owner: &str, reason: &str) -> Vec<Problem> {
-    vec![Problem::new(code, &format!("the state of {owner} is not known: {reason}"))]
+fn not_known(owner: &str, reason: &str) -> Vec<Problem> {
+    vec![Problem::new(Code::Unknown, &format!("the state of {owner} is not known: {reason}"))]
 }
 
 /// Returns the parameters that select the history of the listed services, the worst first.

@@ -1,6 +1,6 @@
 //! The status of a datacenter: what fails, and the verdict. An agent serves it as `/v1/agent/status`.
 //!
-//! [`gather()`] reads the [`Facts`] from routes that older agents have too, and [`Status::judge`] decides without I/O. So
+//! [`gather()`] reads the [`Facts`] from other routes, and [`Status::judge`] decides without I/O. So
 //! `lictor status` can run both itself for an agent that lacks the route.
 
 mod gather;

@@ -34,7 +34,7 @@ pub struct ServiceSummary {
     /// The sidecars, if the request had the parameter `fold`.
     #[serde(default, skip_serializing)]
     pub(super) sidecars: Counts,
-    /// The service names of these sidecars, if one of them fails. Servers before 0.3.0 send none.
+    /// The service names of these sidecars, if one of them fails.
     #[serde(default, skip_serializing)]
     pub(super) sidecar_names: Vec<String>,
 }

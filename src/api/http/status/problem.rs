@@ -10,7 +10,7 @@ use lictor_io::problems::{Code, Kind, Severity};
 #[serde(rename_all = "PascalCase", from = "Received")]
 pub struct Problem {
     pub kind: String,
-    /// The precise code. It equals the kind if an agent before 0.3.0 has raised the problem or passed it on.
+    /// The precise code. It equals the kind in an entry that counts further problems.
     pub code: String,
     pub severity: Severity,
     /// Empty if it concerns the datacenter, or if the access token does not permit reading the name.
@@ -21,12 +21,11 @@ pub struct Problem {
     pub service: Option<String>,
 }
 
-/// A problem from an agent of any version.
+/// A problem as another agent sends it.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Received {
     kind: String,
-    #[serde(default)]
     code: String,
     node: String,
     text: String,
@@ -60,12 +59,11 @@ impl Problem {
         self.severity == Severity::Problem && !self.is(Kind::Unknown)
     }
 
-    /// Returns whether this is what the leader `node` reports about the other servers, or about their number. An
-    /// agent without codes gets the benefit of the doubt.
+    /// Returns whether this is what the leader `node` reports about the other servers, or about their number.
     pub fn concerns_other_servers(&self, node: &str) -> bool {
         let names_other = !self.node.is_empty() && self.node != node;
-        let may_be_number = self.code == Code::OnlyTwoVoters.row().name || self.code == self.kind;
-        self.is(Kind::ServerUnhealthy) && (names_other || may_be_number)
+        let is_number = self.code == Code::OnlyTwoVoters.row().name || self.code == self.kind;
+        self.is(Kind::ServerUnhealthy) && (names_other || is_number)
     }
 
     /// Returns whether this says that another datacenter cannot be reached.
@@ -75,7 +73,7 @@ impl Problem {
             || self.text.starts_with(OTHER_REPLICA_PREFIX)
     }
 
-    /// Returns whether both are the same problem, even if an older server has dropped the code of one.
+    /// Returns whether both are the same problem.
     pub(super) fn is_same(&self, other: &Problem) -> bool {
         self.kind == other.kind && self.node == other.node && self.text == other.text
     }

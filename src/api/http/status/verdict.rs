@@ -82,7 +82,8 @@ impl Status {
         let versions = AgentVersions::new(facts.version, &overview.datacenter, &pool, &facts.wan_members);
         let mut further = facts.server_problems;
         further.retain(|problem| !facts.agent_problems.iter().any(|own| own.is_same(problem)));
-        let mut problems = [facts.agent_problems, further, versions.notes()].concat();
+        let mut problems =
+            [facts.agent_problems, further, Vec::from_iter(versions.problem()), versions.notes()].concat();
         lost_primary::remove_consequences(&mut problems);
         overload::name_cause(&mut problems);
         problems.extend(names::notes(&facts.name_outages));

@@ -1,7 +1,6 @@
 //! Compares the versions of lictor that the agents run, for `lictor status`.
 //!
-//! Every agent has its version in the gossip tag `lictor`. Only the status has the notes about versions. The lists of
-//! problems must not, because the command of 0.1.0 takes each unknown kind for a fault.
+//! Every agent has its version in the gossip tag `lictor`.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +14,8 @@ use lictor_io::problems::Code;
 const VERSIONS_MAX: usize = 5;
 /// Maximum number of agents that a note names for each version. It counts the others.
 const NAMES_MAX: usize = 5;
+/// The oldest release beside which this program runs. Older agents are a problem.
+const OLDEST_SUPPORTED: [u64; 3] = [0, 4, 0];
 /// Text that is shown for an agent that reports no version.
 const UNKNOWN: &str = "unknown";
 
@@ -39,6 +40,7 @@ pub struct Pool {
 }
 
 /// The agents that run one version.
+#[derive(Clone)]
 struct Group {
     version: String,
     /// Servers come first. The name of a failed agent has a mark.
@@ -116,6 +118,15 @@ impl AgentVersions {
         } else {
             VersionScope::All
         }
+    }
+
+    /// Returns a problem if agents here or servers of other datacenters are too old.
+    pub fn problem(&self) -> Option<Problem> {
+        let is_too_old = |group: &&Group| numbers(&group.version)[..] < OLDEST_SUPPORTED[..];
+        let too_old = Vec::from_iter(self.local.iter().chain(&self.remote).filter(is_too_old).cloned());
+        let row = Code::AgentsTooOld.row();
+        let text = format!("{}: {}; {}", row.summary, describe(&too_old), row.advice);
+        (!too_old.is_empty()).then(|| Problem::new(Code::AgentsTooOld, &text))
     }
 
     /// Returns a note if the agents of the datacenter differ, and one if servers of other datacenters differ from this
@@ -241,6 +252,32 @@ mod tests {
         assert_eq!(summary(&versions, "0.2.0"), "lictor 0.2.0 on all agents");
         assert_eq!(summary(&versions, "0.3.0"), "lictor 0.2.0 on all agents; this command is 0.3.0");
         assert_eq!(json!(versions.counts()), json!([{"Version": "0.2.0", "Agents": 2}]));
+    }
+
+    #[test]
+    fn agents_before_the_previous_release_are_a_problem() {
+        // The members of the datacenter, those of the WAN pool, and the agents that the problem names.
+        let cases: [(&[&str], &[&str], Option<&str>); 7] = [
+            (&["fir node 0.4.0 alive", "elm node 0.10.0 alive", "yew node 1.0.0-rc1 alive"], &[], None),
+            (&["fir node 0.3.0 left"], &["ash.dc2 consul 0.4.1 alive"], None),
+            (&["fir node 0.3.0 alive", "elm node 0.4.0 alive"], &[], Some("0.3.0 on fir")),
+            (&["fir node 0.3.9 failed"], &[], Some("0.3.9 on fir (failed)")),
+            (&["fir node - alive"], &[], Some("unknown on fir")),
+            (&[], &["ash.dc2 consul 0.1.0 alive"], Some("0.1.0 on ash.dc2")),
+            (
+                &["fir node 0.2.0 alive"],
+                &["ash.dc2 consul 0.3.0 alive"],
+                Some("0.2.0 on fir; 0.3.0 on ash.dc2"),
+            ),
+        ];
+        for (local, remote, named) in cases {
+            let pool = Pool { members: members(local), is_filtered: false };
+            let problem = AgentVersions::new(Some("0.5.0".into()), "dc1", &pool, &members(remote)).problem();
+            assert_eq!(problem.is_some(), named.is_some(), "{local:?} {remote:?}");
+            if let Some((problem, named)) = problem.zip(named) {
+                assert!(problem.is_fault() && problem.text.contains(&format!(": {named}; ")), "{problem:?}");
+            }
+        }
     }
 
     #[test]

@@ -71,18 +71,6 @@ fn catalog_needs_version_7_only_while_it_has_templated_policies() {
     assert_eq!(acls.0.version(), 4);
 }
 
-/// Copies the changes since an index to a datacenter with this command version. Returns the export.
-fn copy_to(copy: &mut Acls, version: u32, primary: &Acls, since: u64) -> AclExport {
-    let mut export = primary.0.export_acls(since, true).unwrap();
-    export.adapt_to(version, true, &primary.0);
-    let AclDifference { deleted, rows } = export.difference(&copy.0);
-    for write in [AclWrite::Copy { deleted: vec![], rows }, AclWrite::Copy { deleted, rows: vec![] }] {
-        assert!(write.version() <= version.max(4), "{write:?}");
-        assert_eq!(copy.write(write), Ok(Answer::Done));
-    }
-    export
-}
-
 /// Returns which of the services `web` and `db` token 1 may write in `dc2`, if the default policy is `allow`.
 fn writable(acls: &Acls) -> [bool; 2] {
     let mut authorizers = Authorizers::new("dc2".into(), DefaultPolicy::Allow);
@@ -91,34 +79,52 @@ fn writable(acls: &Acls) -> [bool; 2] {
 }
 
 #[test]
-fn older_datacenter_copies_templated_policies_as_ordinary_ones() {
-    let (mut primary, mut copy) = (with_templates(), Acls::new());
-    let builtin = copy.0.policies().count();
-    let first = copy_to(&mut copy, 0, &primary, 0);
-    assert_eq!((writable(&primary), writable(&copy)), ([true, false], [true, false]));
-    assert_eq!(copy.0.policies().count(), builtin + 3, "the token and its role share one");
+fn export_does_not_suit_servers_that_would_drop_a_templated_policy() {
+    let versions = |acls: &Acls, since, with_tokens, wants_tokens| {
+        let export = acls.0.export_acls(since, with_tokens).unwrap();
+        [0, 6, 7, 8].map(|version| export.suits(version, wants_tokens, &acls.0))
+    };
+    let mut plain = Acls::new();
+    plain.write(create(token(1))).unwrap();
+    assert_eq!(versions(&plain, 0, true, true), [true; 4]);
 
-    // These two have the same label.
-    let templated = ["dc1", "dc2"].map(|at| templated(PolicyTemplate::Service, "db", &[at])).into();
+    let mut primary = with_templates();
+    assert_eq!(versions(&primary, 0, true, true), [false, false, true, true]);
+    assert_eq!(versions(&primary, 0, false, false), [false, false, true, true], "the role has templates");
+
+    let templated = vec![templated(PolicyTemplate::NomadClient, "", &[])];
     primary.write(update(TokenWrite { templated, ..token(1) })).unwrap();
-    let second = copy_to(&mut copy, 0, &primary, first.index());
-    assert!(second.is_complete(&first.objects.into_iter().collect()));
-    assert!(!second.is_complete(&Default::default()), "the role is missing");
-    assert_eq!(second.difference(&copy.0), AclDifference::default());
-    assert_eq!((writable(&primary), writable(&copy)), ([false, true], [false, true]));
-    assert_eq!(copy.0.policies().count(), builtin + 4, "the policy for the node is deleted");
+    let only_newest = [false, false, false, true];
+    assert_eq!(versions(&primary, 0, true, true), only_newest);
+    assert_eq!(versions(&primary, 0, false, true), only_newest, "the datacenter keeps denied tokens");
+    assert_eq!(versions(&primary, 0, false, false), [false, false, true, true], "it has no tokens");
+
+    let since = primary.0.index();
+    primary.write(create(token(2))).unwrap();
+    assert_eq!(versions(&primary, since, true, true), only_newest, "unchanged objects count");
+}
+
+/// A primary datacenter up to 0.4.0 has sent this policy in place of a templated one.
+#[test]
+fn stored_replacement_of_a_template_stays_until_its_token_is_copied_again() {
+    let primary = with_templates();
+    let mut copy = Acls::new();
+    let builtin = copy.0.policies().count();
+    let policy = templated(PolicyTemplate::Service, "web", &[]).to_policy();
+    let policy = Policy { name: format!("templated-{}", policy.id).into(), ..policy };
+    let links = Links { policies: vec![policy.id], ..Links::default() };
+    let token = Token { links, roles: Vec::new(), ..Token::clone(&primary.token(1)) };
+    let rows = vec![AclRow::Policy(policy.into()), AclRow::Token(token.into())];
+    assert_eq!(copy.write(AclWrite::Copy { deleted: Vec::new(), rows }), Ok(Answer::Done));
 
     let mut denied = primary.0.export_acls(0, false).unwrap();
     denied.deny_tokens("denied".into(), &primary.0);
-    denied.adapt_to(0, true, &primary.0);
-    assert_eq!(denied.difference(&copy.0), AclDifference::default(), "earlier tokens keep their policies");
-    let mut upgraded = primary.0.export_acls(0, false).unwrap();
-    upgraded.deny_tokens("denied".into(), &primary.0);
-    let AclDifference { deleted, rows } = upgraded.difference(&copy.0);
+    let AclDifference { deleted, rows } = denied.difference(&copy.0);
     copy.write(AclWrite::Copy { deleted, rows }).unwrap();
-    assert_eq!(writable(&copy), [false, true], "also after an upgrade");
+    assert_eq!(writable(&copy), [true, false]);
 
-    copy_to(&mut copy, 7, &primary, 0);
+    let AclDifference { deleted, rows } = primary.0.export_acls(0, true).unwrap().difference(&copy.0);
+    copy.write(AclWrite::Copy { deleted, rows }).unwrap();
     assert_eq!(copy.token(1).links, primary.token(1).links);
     assert_eq!(copy.0.policies().count(), builtin);
 }
@@ -141,20 +147,4 @@ fn templates_for_nomad_need_version_8_in_tokens_roles_and_binding_rules() {
         let rule = BindingRule { bind_type, bind_name: template.into(), ..BindingRule::default() };
         assert_eq!(AclWrite::CreateBindingRule(rule.into()).version(), version);
     }
-}
-
-#[test]
-fn datacenter_with_version_7_copies_only_templates_for_nomad_as_ordinary_policies() {
-    let (mut primary, mut copy) = (with_templates(), Acls::new());
-    let builtin = copy.0.policies().count();
-    let dns = templated(PolicyTemplate::Dns, "", &[]);
-    let templated = vec![templated(PolicyTemplate::NomadClient, "", &[]), dns.clone()];
-    primary.write(update(TokenWrite { templated, ..token(1) })).unwrap();
-    copy_to(&mut copy, 7, &primary, 0);
-    assert_eq!((writable(&copy), copy.0.policies().count()), ([true, true], builtin + 1));
-    assert_eq!(copy.token(1).links.templated, [dns]);
-
-    copy_to(&mut copy, 8, &primary, 0);
-    assert_eq!(copy.token(1).links, primary.token(1).links);
-    assert_eq!(copy.0.policies().count(), builtin);
 }

@@ -513,7 +513,7 @@ fn test_resolver(
     outside.query(at).map_err(|text| {
         let cause = match &*text {
             _ if at != server => "",
-            "REFUSED" => ". The agent does not read this /etc/resolv.conf, or has an older version: put the name servers of that file into its `recursors`, run `lictor reload`, and try again",
+            "REFUSED" => ". The agent does not read this /etc/resolv.conf: put the name servers of that file into its `recursors`, run `lictor reload`, and try again",
             _ => ". The recursors of the agent fail, or send its queries back to it: set `recursors` to other servers, run `lictor reload`, and try again",
         };
         format!("Test query for {name} A at {at} failed: {text}{cause}.")

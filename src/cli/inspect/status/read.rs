@@ -21,7 +21,7 @@ const PROBLEMS_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn read(client: &Client) -> Result<Status, ReadError> {
     let result = match client.read(Request::get("/v1/agent/status")).await {
-        // The route is blocked, the agent is older than 0.3.0, or there is no datacenter yet.
+        // The route is blocked, or there is no datacenter yet.
         Err(ClientError::Status(403 | 404 | 503, _)) => Box::pin(gather(client)).await.map(Status::judge),
         result => result.map_err(GatherError::Unreadable),
     };

@@ -98,7 +98,7 @@ impl AuthorityTask {
         *lock(&self.error) = None;
         if raft.command_version() < VERSION {
             drop(started.take());
-            poll(QUICK, || raft.command_version() >= VERSION).await;
+            raft.wait_for_command_version(VERSION).await;
         }
         if let Some(copy) = copy {
             let primary = Primary {

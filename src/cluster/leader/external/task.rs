@@ -259,7 +259,7 @@ impl ExternalChecks {
         }
     }
 
-    /// Asks the other servers in turn, until one of them has repeated a probe. A server with 0.1.0 returns an error.
+    /// Asks the other servers in turn, until one of them has repeated a probe.
     async fn ask_others(&self, probe: &Probe) -> Second {
         let _permit = self.second_probes.acquire().await;
         let request = ProbeRequest { definition: probe.check.definition.clone().unwrap_or_default() };

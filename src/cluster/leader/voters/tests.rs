@@ -292,13 +292,25 @@ fn command_versions_of_servers_are_stored_in_the_configuration() {
 }
 
 #[test]
-fn server_that_cannot_read_the_catalog_is_not_added() {
-    let mut scene = Scene::new();
-    scene.start(4);
-    scene.change(4, |old| old.command_version = 2);
-    let notice = "0s srv-4 at 10.0.0.4:8300 is not added, because its version of lictor cannot read the data of this \
+fn server_before_the_previous_release_is_not_added() {
+    let notice = "0s srv-4 at 10.0.0.4:8300 is not added, because its version of lictor is too old for this \
                   datacenter; to add it, upgrade it";
-    assert_eq!(scene.run(30), notice);
+    for (version, expected) in
+        [(2, notice), (PREVIOUS_COMMAND_VERSION - 1, notice), (PREVIOUS_COMMAND_VERSION, "0s add 4")]
+    {
+        let mut scene = Scene::new();
+        scene.start(4);
+        scene.change(4, |old| old.command_version = version);
+        assert_eq!(scene.run(1), expected, "version {version}");
+    }
+}
+
+#[test]
+fn older_servers_keep_their_place_and_their_vote() {
+    let mut scene = Scene::new();
+    scene.change(3, |older| older.command_version = PREVIOUS_COMMAND_VERSION - 1);
+    scene.run(120);
+    assert_eq!(scene.servers.iter().filter(|server| server.votes).count(), 3);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::{
     TokenPurpose,
     local::{Change, Source},
 };
-use lictor_catalog::{COMMAND_VERSION, Catalog, Map, NamedPort, Secret, Status, syntax::DurationText};
+use lictor_catalog::{Catalog, Map, NamedPort, Ports, Secret, Status, syntax::DurationText};
 use lictor_check::{CheckSpec, Definition, ServiceDefinition, ServiceSpec};
 
 /// A catalog and the registrations of one agent.
@@ -21,7 +21,6 @@ struct World {
     tokens: AgentTokens,
     /// Secrets of tokens without rights.
     refused: Vec<&'static str>,
-    command_version: u32,
 }
 
 impl World {
@@ -36,7 +35,6 @@ impl World {
             now: Instant::now(),
             tokens,
             refused,
-            command_version: COMMAND_VERSION,
         }
     }
 
@@ -59,7 +57,7 @@ impl World {
         if scope == Scope::Everything {
             adopt_tags(&mut self.local, entry, |service| service.modified, self.now);
         }
-        difference(&mut self.local, &self.node, entry, scope, &self.tokens, self.command_version, self.now)
+        difference(&mut self.local, &self.node, entry, scope, &self.tokens, self.now)
     }
 
     /// Compares, and writes what the tokens may write. Returns the commands with their tokens; `!` means that the
@@ -82,10 +80,7 @@ impl World {
         shown
     }
 
-    fn apply(&mut self, mut command: Command) {
-        if self.command_version < PORTS_VERSION {
-            command.remove_named_ports();
-        }
+    fn apply(&mut self, command: Command) {
         let (reply, _) = self.catalog.apply(command);
         reply.unwrap();
     }
@@ -512,15 +507,16 @@ fn many_changed_checks_of_a_service_are_written_in_few_commands() {
 }
 
 #[test]
-fn named_ports_are_written_again_only_when_all_servers_know_them() {
-    let mut world = World { command_version: PORTS_VERSION - 1, ..World::new() };
+fn missing_named_ports_are_written_again() {
+    let mut world = World::new();
     let ports = Ports::from(vec![NamedPort { name: "http".into(), port: 81, default: true }]);
     world.register(ServiceSpec { ports: ports.clone(), port: None, ..service("web", &[]) }.build().unwrap());
     let stored = |world: &World| world.catalog.node("oak").unwrap().instance("web").unwrap().service.clone();
     world.sync(Scope::Everything);
-    assert_eq!((stored(&world).port, &stored(&world).ports), (81, &Ports::default()));
-    assert_eq!(world.difference(Scope::Everything), []);
-    world.command_version = PORTS_VERSION;
+    let service = Some(Service { ports: Ports::default(), ..Service::clone(&stored(&world)) });
+    world.apply(Command::Register(
+        Register { node: world.node.clone(), service, ..Register::default() }.into(),
+    ));
     assert_eq!(world.sync(Scope::Everything).len(), 1);
     assert_eq!(stored(&world).ports, ports);
     assert_eq!(world.difference(Scope::Everything), []);

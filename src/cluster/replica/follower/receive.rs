@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::{
-    MEMORY_FACTOR, OLD_REPORT_INTERVAL, Replica, ReplicaData, ReplicaState, SERVER_TIMEOUT, memory_of,
+    MEMORY_FACTOR, Replica, ReplicaData, ReplicaState, SERVER_TIMEOUT, memory_of,
     retry::{Connected, Retry},
 };
 use crate::replica::{choice::Followed, coordinates};
@@ -82,9 +82,6 @@ impl Replica {
                 if matches!(error, CallError::Forbidden(_)) {
                     return Fault::Rejected(error, stream.datacenter_id().filter(|_| self.is_direct()));
                 }
-                // A server of an older version sends nothing while its index is lower than that of the replica.
-                retry.needs_complete_copy |=
-                    error == CallError::TimedOut && !has_received && stream.datacenter_id().is_none();
                 self.blame(server);
                 Fault::Disconnected(error)
             })?;
@@ -102,14 +99,10 @@ impl Replica {
             let confirmed = Instant::now().checked_sub(Duration::from_millis(end.age_millis));
             let confirmed = confirmed.filter(|_| !has_backlog);
             let is_filtered = !end.scope.services.is_nil();
-            let report_interval =
-                (end.report_millis > 0).then(|| Duration::from_millis(end.report_millis).min(SERVER_TIMEOUT));
-            if report_interval.is_some() {
-                silence_max = REPLICA_REPORT_INTERVAL + REPLICA_LAG_MAX;
-            }
-            // The first batch of an older server may have been encoded long ago.
+            let report_interval = Duration::from_millis(end.report_millis).min(SERVER_TIMEOUT);
+            silence_max = REPLICA_REPORT_INTERVAL + REPLICA_LAG_MAX;
             let is_first = !replace(&mut has_received, true);
-            let is_lagging = end.is_lagging || !is_first && self.lags_with_older_version(&end);
+            let is_lagging = end.is_lagging;
             // In its own datacenter, this agent learns of failures by gossip.
             let lacks_failures = end.lacks_failures && self.0.node_cache.is_none();
             let size = std::mem::take(&mut bytes) + end.coordinates.len();
@@ -158,12 +151,6 @@ impl Replica {
         if self.is_direct() {
             self.0.rpc.server_failed(server);
         }
-    }
-
-    /// Returns whether a batch is from a server that lags, and whose version cannot say so.
-    fn lags_with_older_version(&self, end: &ReplicaEnd) -> bool {
-        let usual_age = if self.is_direct() { Duration::ZERO } else { OLD_REPORT_INTERVAL };
-        end.report_millis == 0 && Duration::from_millis(end.age_millis) > usual_age + REPLICA_LAG_MAX
     }
 
     fn check_size(&self, memory: u64) -> Result<(), Fault> {

@@ -126,17 +126,6 @@ async fn first_batch_shows_that_a_replica_has_other_writes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn follower_of_an_older_version_that_is_ahead_receives_a_complete_copy() {
-    let (before, restored) = (Server::with(0..6).await, Server::with(0..3).await);
-    let mut follower = Follower::of(&before).await;
-    let request = ReplicaRequest { compares_digests: false, ..follower.request() };
-    follower.batch(&mut restored.feed.serve(&request).unwrap()).await;
-    assert_eq!(copied(&follower.copy), copied(&restored.raft.catalog()));
-    before.stop().await;
-    restored.stop().await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn digest_finds_a_damaged_replica_within_about_a_minute() {
     let server = Server::with(0..50).await;
     let mut follower = Follower::default();

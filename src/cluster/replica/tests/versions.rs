@@ -77,30 +77,30 @@ async fn digest_shows_an_upgraded_follower_that_it_lacks_a_table() {
     server.stop().await;
 }
 
-/// An older follower drops the field from its rows. Its digests match until it is upgraded.
+/// A build before 0.1.0 has stored its replica without them.
 #[tokio::test(start_paused = true)]
-async fn digest_shows_only_an_upgraded_follower_that_it_lacks_named_ports() {
+async fn digest_shows_a_follower_that_it_lacks_named_ports() {
     let (server, mut follower) = (Server::start().await, Follower::default());
     let ports = vec![NamedPort { name: "http".into(), port: 80, default: true }].into();
     let service = Some(Service { name: "web".into(), port: 80, ports, ..Service::default() });
     let node = Node { name: "ash".into(), ..Node::default() };
     let register = Register { node, service, ..Register::default() };
     server.raft.propose(Command::Register(register.into()), Proposer::Agent).await.unwrap().unwrap();
-    for (version, is_new, digests) in
-        [(6, true, (0, 0)), (6, false, (1, 0)), (7, false, (1, 1)), (7, true, (1, 1)), (7, false, (2, 1))]
+    for (drops_ports, is_new, digests) in
+        [(true, true, (0, 0)), (false, false, (0, 1)), (false, true, (0, 1)), (false, false, (1, 1))]
     {
         let known = follower.request().known.filter(|_| !is_new);
-        let mut parts = server.feed.serve(&ReplicaRequest { version, known, ..follower.request() }).unwrap();
+        let mut parts = server.feed.serve(&ReplicaRequest { known, ..follower.request() }).unwrap();
         let mut part = timeout(DEADLINE, parts.next()).await.unwrap().unwrap();
         let (mut rows, _) = unpack_rows(&std::mem::take(&mut part.rows)).unwrap();
-        for row in rows.iter_mut().filter(|_| version < 7) {
+        for row in rows.iter_mut().filter(|_| drops_ports) {
             if let ReplicaRow::Instance { service, .. } = row {
                 Arc::make_mut(service).ports = Ports::default();
             }
         }
         follower.rows = rows;
         follower.receive(part);
-        assert_eq!(follower.digests, digests, "version {version}");
+        assert_eq!(follower.digests, digests);
     }
     server.stop().await;
 }

@@ -42,7 +42,7 @@ pub async fn bootstrap(call: Call) -> Outcome {
         return Err(HttpError::failed(text));
     }
     if timeout(call.api.cluster.rpc().leader_wait(), has_builtins(&call)).await.is_err() {
-        let text = "The built-in policies do not exist yet, because other servers have an old version. Try again later";
+        let text = "The built-in policies do not exist yet, because the leader does not know the versions of all servers. Try again later";
         return Err(HttpError::failed(text));
     }
     if call.api.cluster.acls().is_some_and(|acls| !acls.settings().initial_management.0.is_empty()) {

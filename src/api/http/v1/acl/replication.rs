@@ -53,7 +53,6 @@ pub async fn status(call: Call) -> Outcome {
 pub async fn export(call: Call) -> Outcome {
     let since = call.index()?;
     let wants_tokens = call.query.has("tokens");
-    // Released servers send none. The objects for the oldest version have the same effect on all others.
     let version = call.query.get("version").and_then(|version| version.parse().ok()).unwrap_or(0);
     read(&call, Scope::Copied(ACLS), |catalog, authorization| {
         // The tokens contain their secrets.
@@ -62,8 +61,13 @@ pub async fn export(call: Call) -> Outcome {
         if let (Some(export), true, Err(denied)) = (&mut export, wants_tokens, checked) {
             export.deny_tokens(denied.to_string().as_str().into(), catalog);
         }
-        if let Some(export) = &mut export {
-            export.adapt_to(version, wants_tokens, catalog);
+        if export.as_ref().is_some_and(|export| !export.suits(version, wants_tokens, catalog)) {
+            if call.is_remote {
+                call.api.cluster.record_refused_export();
+            }
+            let text =
+                "a server of the other datacenter is too old to store these ACLs; upgrade all its servers";
+            return Err(HttpError::failed(text));
         }
         let is_secret = |row: &AclRow| matches!(row, AclRow::Token(token) if token.accessor != ANONYMOUS);
         let has_secrets = export.as_ref().is_some_and(|export| export.rows.iter().any(is_secret));

@@ -41,7 +41,6 @@ pub(super) async fn add_notes(call: &Call, explanation: &mut Explanation) {
         format!("{}{}?dc={}", ROUTE.path, encode(&explanation.service), encode(&explanation.datacenter));
     let own_route = OwnRoute { api: &call.api, route: &ROUTE };
     let request = OwnRequest::new(uri, &call.caller.token).send_here(&own_route);
-    // A leader with an older version lacks the route.
     let Ok(Ok(response)) = timeout(TIME_LIMIT, request).await else { return };
     for note in serde_json::from_slice::<Vec<String>>(&response.body).unwrap_or_default() {
         if !explanation.notes.iter().any(|known| known.contains(&note)) {

@@ -170,7 +170,7 @@ fn read_query(call: &Call, domain: &str) -> Result<(ExplainedQuery, Option<Strin
     Ok((query.map_err(HttpError::bad)?, completed))
 }
 
-/// Returns the viewpoint of the agent that has sent the parameter `response`. Older agents send none.
+/// Returns the viewpoint of the agent that has sent the parameter `response`.
 fn read_viewpoint(call: &Call) -> Result<Viewpoint, HttpError> {
     let Some(encoded) = call.query.get("viewpoint") else { return Ok(Viewpoint::default()) };
     let viewpoint = URL_SAFE_NO_PAD.decode(encoded).ok().and_then(|bytes| msgpack::decode(&bytes).ok());

@@ -148,7 +148,7 @@ async fn delete(call: &Call, kind: &str, name: &str) -> Outcome {
         return Err(HttpError::missing("Must provide both a kind and name to delete"));
     }
     let cas = cas(call)?;
-    // Only a command shows that this server still leads. It would fail while a server has an older version, but then
+    // Only a command shows that this server still leads. It would fail while the versions of the servers are unknown, but then
     // there is neither an entry nor an authority.
     let needs_command = |kind| {
         let view = call.catalog();

@@ -117,11 +117,8 @@ fn add_misspelled_upstreams(call: &Call, proxies: &mut [ProxyStatus]) {
 async fn ask(call: &Call, server: &rpc::Address) -> Result<(Vec<ProxyStatus>, bool), String> {
     let request =
         OwnRequest::new(SERVER_PATH.into(), &call.caller.token).of_agent(call.api.cluster.identity());
-    let response = match request.send_to(&call.api.cluster.rpc().at(server.address)).await {
-        // A server of an earlier version has no proxies.
-        Err(error) if error.status == StatusCode::NOT_FOUND => return Ok((Vec::new(), false)),
-        response => response.map_err(|error| error.text)?,
-    };
+    let response =
+        request.send_to(&call.api.cluster.rpc().at(server.address)).await.map_err(|error| error.text)?;
     let proxies = serde_json::from_slice(&response.body).map_err(|error| error.to_string())?;
     Ok((proxies, response.header(FILTERED).is_some()))
 }

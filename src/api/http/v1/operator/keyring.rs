@@ -102,8 +102,6 @@ async fn reports_of(call: &Call, name: &Text) -> Result<Vec<KeyReport>, String> 
         body.extend_from_slice(&piece.map_err(|error| error.to_string())?);
     }
     match response.status {
-        // A server with an earlier version reports nothing about a change.
-        200 if body.is_empty() => Ok(Vec::new()),
         200 => serde_json::from_slice(&body).map_err(|error| format!("unreadable response: {error}")),
         _ => Err(String::from_utf8_lossy(&body).into_owned()),
     }

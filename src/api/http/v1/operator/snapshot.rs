@@ -19,8 +19,8 @@ use lictor_cluster::{
 use lictor_consul::snapshot::{Destination, Omission, Snapshot};
 use lictor_raft::{ArchiveForm, detect_consul_archive, read_archive};
 
-/// All methods need the highest right, because an archive contains all secrets. The dry run has a route of its own, because an
-/// older server would ignore a parameter and restore the archive.
+/// All methods need the highest right, because an archive contains all secrets. The dry run has a route of its own, because a
+/// server that ignores a parameter would restore the archive.
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
     Route::new("/v1/snapshot", &["GET", "PUT"], Write(Resource::Acl), Write(Resource::Acl), Repeat::Never,
@@ -46,7 +46,7 @@ async fn snapshot(call: Call) -> Outcome {
 
 async fn save(call: Call) -> Outcome {
     call.current_catalog()?;
-    // lictor's commands send no `User-Agent`, and the released ones read only the plain form.
+    // Consul's commands expect a tar file. Those of lictor send no `User-Agent`.
     let form = if call.has_user_agent { ArchiveForm::Tar } else { ArchiveForm::Plain };
     let archive = call.api.cluster.require_server()?.save(form)?;
     Ok(Reply::new(StatusCode::OK, Body::Archive(archive.pieces))

@@ -263,12 +263,9 @@ fn refusal(faults: &[OpError], meta: impl FnOnce(&mut Json)) -> Reply {
         meta(json);
     });
     let reply = Reply::new(StatusCode::CONFLICT, Body::Json(json.into_bytes()));
-    match faults.first().and_then(|fault| fault.is_stale) {
-        Some(true) => reply.with_static(ErrorKind::HEADER, ErrorKind::StaleIndex.as_str()),
-        Some(false) => reply.with_static(ErrorKind::HEADER, ErrorKind::Other.as_str()),
-        // An older leader has applied the transaction, so only the text shows the kind.
-        None => reply,
-    }
+    let is_stale = faults.first().is_some_and(|fault| fault.is_stale);
+    let kind = if is_stale { ErrorKind::StaleIndex } else { ErrorKind::Other };
+    reply.with_static(ErrorKind::HEADER, kind.as_str())
 }
 
 /// Marks a failed transaction as denied. Its status is 409, as for other failures.
