@@ -9,7 +9,6 @@ use std::{
 use crate::{
     Config, Flags,
     input::{
-        file_text,
         hcl_text::{quote, render},
         reader::Diagnostics,
         sources,
@@ -17,7 +16,10 @@ use crate::{
     load::load,
 };
 use lictor_catalog::syntax::{Kind, Member};
-use lictor_io::net::tls::{AuthorityFiles, ConnectionSettings};
+use lictor_io::{
+    net::tls::{AuthorityFiles, ConnectionSettings},
+    plain_text,
+};
 
 /// The configuration of an agent of Consul, and its copies.
 pub struct ConsulFiles {
@@ -173,8 +175,8 @@ fn list(path: &str) -> Vec<PathBuf> {
 
 fn read_text(file: &Path) -> Result<String, String> {
     let failed = |reason: &dyn std::fmt::Display| format!("{}: {reason}", file.display());
-    let bytes = file_text::read(file).map_err(|error| failed(&error))?;
-    file_text::decode(bytes.ok_or_else(|| failed(&"the file is too large"))?).map_err(|error| failed(&error))
+    let bytes = plain_text::read_small(file).map_err(|error| failed(&error))?;
+    plain_text::decode(&bytes).map_err(|error| failed(&error))
 }
 
 /// Removes the keys to leave out from the block at `parent`, and adds their paths to `removed`. Blocks that become

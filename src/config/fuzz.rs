@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Flags,
-    input::{expand::Expander, file_text, reader::Diagnostics, sources},
+    input::{expand::Expander, reader::Diagnostics, sources},
     services::definitions::Definitions,
     settings, template,
 };
@@ -13,7 +13,7 @@ use lictor_catalog::syntax::{Kind, Member, Value, hcl, json};
 /// Runs both parsers, and reads the configuration from their results. The JSON parser must agree with serde_json.
 pub fn file(input: &[u8]) -> bool {
     let (file, text): (Arc<str>, _) = ("fuzz".into(), &*String::from_utf8_lossy(input));
-    let _any_result = file_text::decode(input.into());
+    let _any_result = lictor_io::plain_text::decode(input);
     let mut is_valid = false;
     for parsed in [hcl::parse(&file, text), hcl::parse_config(&file, text), json::parse(&file, text)] {
         is_valid |= parsed.is_ok();

@@ -6,11 +6,24 @@ use std::{
     path::Path,
 };
 
-/// Maximum size of a file with certificates, a token or rules. A larger one is an error.
-const SMALL_BYTES_MAX: u64 = 16 << 20;
+use encoding_rs::{Encoding, UTF_8};
+
+/// Maximum size of a file with configuration, certificates, a token or rules. A larger one is an error.
+pub const SMALL_BYTES_MAX: u64 = 16 << 20;
 /// Maximum size of the values, keys or snapshot that a command sends. A server restores no larger catalog.
 const DATA_BYTES_MAX: u64 = 1 << 30;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+/// A byte that never occurs in UTF-8.
+const INVALID_BYTE: u8 = 0xff;
+
+/// Reason why bytes are not text. Lines start at 1.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TextError {
+    #[error("found the byte {byte:#04x} in line {line}, as in Latin-1; expected UTF-8 text")]
+    Utf8 { line: usize, byte: u8 },
+    #[error("found invalid UTF-16 in line {line}; expected UTF-8 text")]
+    Utf16 { line: usize },
+}
 
 /// Returns the bytes of a regular file. Others, such as pipes, may never end.
 ///
@@ -27,18 +40,18 @@ pub fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     read_limited(&mut fs::File::open(path)?, bytes_max)
 }
 
-/// Returns the normalized text of a file with certificates, a token or rules. The file may be a pipe.
+/// Returns the exact bytes of a file with configuration, certificates, a token or rules. The file may be a pipe.
 ///
 /// # Errors
 /// The kind is [`ErrorKind::FileTooLarge`] beyond [`SMALL_BYTES_MAX`].
-pub(crate) fn read_small(path: &Path) -> io::Result<Vec<u8>> {
-    read_limited(&mut fs::File::open(path)?, SMALL_BYTES_MAX).map(normalize)
+pub fn read_small(path: &Path) -> io::Result<Vec<u8>> {
+    read_file_or_pipe(path, SMALL_BYTES_MAX)
 }
 
-/// Works like [`read_small`] for any source, and requires valid text.
+/// Works like [`read_small`] for any source, and decodes the text.
 pub fn read_small_text(from: &mut dyn Read) -> io::Result<String> {
-    let text = String::from_utf8(normalize(read_limited(from, SMALL_BYTES_MAX)?));
-    text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the text is neither UTF-8 nor UTF-16"))
+    decode(&read_limited(from, SMALL_BYTES_MAX)?)
+        .map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
 }
 
 /// Returns the exact bytes that a command sends.
@@ -51,10 +64,14 @@ pub fn read_data(from: &mut dyn Read) -> io::Result<Vec<u8>> {
 
 /// Works like [`read_data`] for a file, which may be a pipe.
 pub fn read_data_file(path: &Path) -> io::Result<Vec<u8>> {
+    read_file_or_pipe(path, DATA_BYTES_MAX)
+}
+
+fn read_file_or_pipe(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     if fs::metadata(path)?.is_file() {
-        read(path, DATA_BYTES_MAX)
+        read(path, bytes_max)
     } else {
-        read_data(&mut fs::File::open(path)?)
+        read_limited(&mut fs::File::open(path)?, bytes_max)
     }
 }
 
@@ -68,43 +85,41 @@ fn too_large(bytes_max: u64) -> io::Error {
     io::Error::new(ErrorKind::FileTooLarge, format!("the file has more than {bytes_max} bytes"))
 }
 
-/// Returns a text without a byte order mark, in UTF-8 instead of UTF-16, and with LF instead of CR as its line end. Other
-/// bytes stay as they are, also if they are not UTF-8.
-pub fn normalize(bytes: Vec<u8>) -> Vec<u8> {
-    let mut text = match from_utf16(&bytes) {
-        Some(Ok(text) | Err(text)) => text.into_bytes(),
-        None => bytes,
+/// Works like [`normalize`], and requires valid text.
+pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
+    String::from_utf8(normalize(bytes)).map_err(|error| {
+        let (valid, rest) = error.as_bytes().split_at(error.utf8_error().valid_up_to());
+        let line = valid.split(|byte| *byte == b'\n').count();
+        match Encoding::for_bom(bytes) {
+            Some((encoding, _)) if encoding != UTF_8 => TextError::Utf16 { line },
+            _ => TextError::Utf8 { line, byte: rest[0] },
+        }
+    })
+}
+
+/// Converts UTF-8, or UTF-16 with a byte order mark, to UTF-8 without one. If most lines end with CR, it becomes LF.
+///
+/// Invalid parts stay invalid, so that a parser can ignore them in a comment and reject them elsewhere.
+pub fn normalize(bytes: &[u8]) -> Vec<u8> {
+    let mut text = match UTF_8.decode(bytes) {
+        (text, _, false) => text.into_owned().into_bytes(),
+        (_, encoding, true) if encoding == UTF_8 => {
+            bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes).to_vec()
+        }
+        (text, _, true) => Vec::from_iter(text.split('\u{fffd}').map(str::as_bytes)).join(&INVALID_BYTE),
     };
-    if text.starts_with(BYTE_ORDER_MARK) {
-        text.drain(..BYTE_ORDER_MARK.len());
-    }
-    let is_single = |text: &[u8], at: usize| text[at] == b'\r' && text.get(at + 1) != Some(&b'\n');
     // In a file whose lines end with LF, a CR may be data.
-    if text.contains(&b'\r')
-        && (0..text.len()).filter(|at| is_single(&text, *at)).count()
-            > text.iter().filter(|byte| **byte == b'\n').count()
-    {
+    let is_single_cr = |text: &[u8], at: usize| text[at] == b'\r' && text.get(at + 1) != Some(&b'\n');
+    let single_crs = (0..text.len()).filter(|at| is_single_cr(&text, *at));
+    let line_feeds = text.trim_ascii_end().iter().filter(|byte| **byte == b'\n');
+    if text.contains(&b'\r') && single_crs.count() > line_feeds.count() {
         for at in 0..text.len() {
-            if is_single(&text, at) {
+            if is_single_cr(&text, at) {
                 text[at] = b'\n';
             }
         }
     }
     text
-}
-
-/// Decodes a text if it is in UTF-16. The error has the text with replacements for its invalid parts.
-pub fn from_utf16(bytes: &[u8]) -> Option<Result<String, String>> {
-    // Without a byte order mark, the zero byte of the first ASCII character shows the encoding.
-    let unit = match bytes {
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => u16::from_be_bytes,
-        _ => return None,
-    };
-    let (pairs, rest) = bytes.as_chunks();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-    Some(text.ok_or_else(|| String::from_utf16_lossy(&units)))
 }
 
 /// Returns an I/O error in Consul's wording, which scripts may parse.
@@ -130,17 +145,49 @@ mod tests {
     }
 
     #[test]
+    fn endless_file_is_refused() {
+        assert_eq!(read_small("/dev/zero".as_ref()).unwrap_err().kind(), ErrorKind::FileTooLarge);
+    }
+
+    #[test]
     fn encodings_and_line_ends_give_the_same_text() {
-        let text = "a é\nb\n";
-        let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
-        for saved in [text.to_string(), format!("\u{feff}{text}"), text.replace('\n', "\r")] {
-            let (little, big) = (utf16(&saved, u16::to_le_bytes), utf16(&saved, u16::to_be_bytes));
-            for bytes in [little, big, saved.into_bytes()] {
-                assert_eq!(normalize(bytes), text.as_bytes());
+        for (saved, expected) in [
+            ("a é😀\nb\n", "a é😀\nb\n"),
+            ("a\r\nb\r\n", "a\r\nb\r\n"),
+            ("a\rb\r", "a\nb\n"),
+            ("a\rb\n", "a\nb\n"),
+            ("a\rb\rc\r\n", "a\nb\nc\r\n"),
+            ("a\rb\nc\n", "a\rb\nc\n"),
+            ("\u{fffd}", "\u{fffd}"),
+            ("", ""),
+        ] {
+            let marked = format!("\u{feff}{saved}");
+            let little = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            for bytes in [little, big, saved.into(), marked.into_bytes()] {
+                assert_eq!(decode(&bytes).as_deref(), Ok(expected), "{bytes:x?}");
             }
         }
-        for unchanged in [&b"a\r\nb\r\n"[..], b"a\rb\nc\n", b"caf\xe9\n", b""] {
-            assert_eq!(normalize(unchanged.to_vec()), unchanged);
+    }
+
+    #[test]
+    fn invalid_text_is_an_error_with_its_line() {
+        for (bytes, expected) in [
+            (&b"a = 1\n# M\xfcller"[..], TextError::Utf8 { line: 2, byte: 0xfc }),
+            (b"a\r\nb\r\n\xe9\r\n", TextError::Utf8 { line: 3, byte: 0xe9 }),
+            (b"a\rb\r\xe9\r", TextError::Utf8 { line: 3, byte: 0xe9 }),
+            (b"\xef\xbb\xbf\xef\xbf\xbd\n\xc3", TextError::Utf8 { line: 2, byte: 0xc3 }),
+            (b"\xff\xfea\0b", TextError::Utf16 { line: 1 }),
+            (b"\xfe\xff\0a\0\n\xd8\0\0b", TextError::Utf16 { line: 2 }),
+        ] {
+            assert_eq!(decode(bytes), Err(expected), "{bytes:x?}");
         }
+    }
+
+    #[test]
+    fn invalid_parts_are_not_replaced_by_valid_text() {
+        assert_eq!(normalize(b"caf\xe9\n"), b"caf\xe9\n");
+        assert_eq!(normalize(b"\xef\xbb\xbfcaf\xe9\r"), b"caf\xe9\n");
+        assert_eq!(normalize(b"\xff\xfea\0\0\xd8b\0"), b"a\xffb");
     }
 }

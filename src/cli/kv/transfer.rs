@@ -95,7 +95,9 @@ pub async fn import(client: Client, Import { prefix, data }: Import) -> Outcome 
 /// Reads exported keys. A key such as `a//b` becomes `a/b`, under which clients find it, unless the data has that key,
 /// too.
 fn parse(data: Vec<u8>) -> Result<Vec<ExportedKey>, String> {
-    let all = serde_json::from_slice::<Option<Vec<ExportedKey>>>(&plain_text::normalize(data));
+    let text = plain_text::decode(&data).map_err(|error| error.to_string())?;
+    drop(data);
+    let all = serde_json::from_str::<Option<Vec<ExportedKey>>>(&text);
     let all = all.map_err(|error| match error.is_eof() {
         true => "unexpected end of JSON input".into(),
         false => error.to_string(),
@@ -165,6 +167,12 @@ mod tests {
         for data in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
             assert_eq!(parse(data), Ok(vec![ExportedKey { key: "é".into(), flags: None, value: None }]));
         }
+    }
+
+    #[test]
+    fn invalid_byte_is_an_error_with_its_line() {
+        let error = parse(b"[\n{\"key\": \"caf\xe9\"}]".into()).unwrap_err();
+        assert_eq!(error, "found the byte 0xe9 in line 2, as in Latin-1; expected UTF-8 text");
     }
 
     #[test]

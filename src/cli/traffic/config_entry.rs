@@ -1,9 +1,6 @@
 //! `lictor config`: writes, reads, lists and deletes config entries. Several entries are changed together or not at all.
 
-use std::{
-    fs::File,
-    io::{self, Read as _},
-};
+use std::{fs::File, io};
 
 use clap::{Args, Subcommand};
 use serde::Deserialize;
@@ -16,7 +13,7 @@ use crate::{
     output::{print_json, print_line},
 };
 use lictor_catalog::config_entry::ConfigEntry;
-use lictor_io::{net::reason, plain_text};
+use lictor_io::{net::reason, plain_text::read_small_text};
 
 #[derive(Subcommand)]
 pub enum Config {
@@ -91,9 +88,6 @@ struct Listed {
     /// The entry of the kind `mesh` has none.
     name: Option<String>,
 }
-
-/// Maximum size of a file. The agent has a lower limit for the whole request.
-const FILE_BYTES_MAX: u64 = 16 << 20;
 
 impl Config {
     pub fn run(self) -> Outcome {
@@ -210,11 +204,5 @@ fn read_files(paths: &[String]) -> Result<Vec<ConfigEntry>, Failure> {
 }
 
 fn read_file(path: &str) -> io::Result<String> {
-    let source: Box<dyn io::Read> =
-        if path == "-" { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
-    let mut bytes = Vec::new();
-    if source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("the file has more than {FILE_BYTES_MAX} bytes")));
-    }
-    String::from_utf8(plain_text::normalize(bytes)).map_err(|_| io::Error::other("expected text in UTF-8"))
+    if path == "-" { read_small_text(&mut io::stdin()) } else { read_small_text(&mut File::open(path)?) }
 }

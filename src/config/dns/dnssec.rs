@@ -2,9 +2,9 @@
 
 use std::{path::Path, sync::Arc};
 
-use crate::input::{file_text, reader::Fields};
+use crate::input::reader::Fields;
 use lictor_dns::{KeyError, PrivateKey, PublicKey, ZoneKeys};
-use lictor_io::plain_text::{display_io_error, normalize};
+use lictor_io::plain_text::{display_io_error, normalize, read_small};
 
 /// Maximum number of further keys. With more, the DNSKEY records would not fit into a UDP response.
 const PUBLISHED_MAX: usize = 8;
@@ -47,9 +47,8 @@ pub fn load(top: &mut Fields) -> Option<Arc<ZoneKeys>> {
 /// # Errors
 /// Returns the name of the file, and what is wrong with it.
 pub fn read_key<K>(file: &str, parse: fn(&[u8]) -> Result<K, KeyError>) -> Result<K, String> {
-    let problem = match file_text::read(Path::new(file)) {
-        // A file that is too large is not a key.
-        Ok(bytes) => match parse(&normalize(bytes.unwrap_or_default())) {
+    let problem = match read_small(Path::new(file)) {
+        Ok(bytes) => match parse(&normalize(&bytes)) {
             Ok(key) => return Ok(key),
             Err(error) => error.to_string(),
         },

@@ -6,12 +6,9 @@ use std::{
     sync::Arc,
 };
 
-use crate::{
-    addresses,
-    input::{file_text, reader::Fields},
-};
+use crate::{addresses, input::reader::Fields};
 use lictor_dns::{Settings, TransferSettings, TsigKey};
-use lictor_io::plain_text::{display_io_error, normalize};
+use lictor_io::plain_text::{display_io_error, normalize, read_small};
 
 /// Default of `records_max`. BIND rejects a zone with a larger set.
 const RECORDS_MAX: u32 = 100;
@@ -93,9 +90,9 @@ fn read(block: &mut Fields) -> (Option<String>, TransferSettings) {
 }
 
 fn read_keys(path: &Path) -> Result<Vec<TsigKey>, String> {
-    let bytes = file_text::read(path).map_err(|error| display_io_error(&error))?;
-    let bytes = bytes.ok_or("the file is too large; expected the output of `tsig-keygen NAME`")?;
-    TsigKey::parse_file(&String::from_utf8_lossy(&normalize(bytes)))
+    let bytes = read_small(path).map_err(|error| display_io_error(&error))?;
+    // Outside of comments, the parser accepts only ASCII.
+    TsigKey::parse_file(&String::from_utf8_lossy(&normalize(&bytes)))
 }
 
 #[cfg(test)]
@@ -108,12 +105,20 @@ mod tests {
         let (file, marked) = (tempfile::NamedTempFile::new().unwrap(), format!("\u{feff}{text}"));
         for bytes in [
             marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-            text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
             marked.clone().into_bytes(),
             [&b"# M\xfcller\n"[..], text.as_bytes()].concat(),
         ] {
             std::fs::write(file.path(), bytes).unwrap();
             assert_eq!(read_keys(file.path()), Ok(TsigKey::parse_file(text).unwrap()));
         }
+    }
+
+    #[test]
+    fn invalid_byte_in_a_key_is_an_error_with_its_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), b"# M\xfcller\nkey m\xfcller {\n").unwrap();
+        let error = read_keys(file.path()).unwrap_err();
+        assert!(error.starts_with("line 2: expected the name of the key"), "{error}");
     }
 }

@@ -1,7 +1,6 @@
 //! Turns files and flags into one tree of keys, and reads typed values from it.
 
 pub(crate) mod expand;
-pub(crate) mod file_text;
 pub(crate) mod flags;
 pub(crate) mod go_flags;
 pub(crate) mod hcl_text;

@@ -8,15 +8,12 @@ use std::{
 
 use ahash::AHashMap;
 
-use super::{
-    file_text::{self, FILE_BYTES_MAX},
-    reader::Diagnostics,
-};
+use super::reader::Diagnostics;
 use crate::{Flags, Format};
 use lictor_catalog::syntax::{Diagnostic, Kind, Member, SourceLocation, Value, hcl, json};
 use lictor_io::{
     file_watch::{self, FileStates},
-    plain_text::display_io_error,
+    plain_text::{self, SMALL_BYTES_MAX, display_io_error},
 };
 
 /// Maps whose keys the user chooses. Only these keys are case-sensitive.
@@ -52,7 +49,7 @@ pub fn read_texts(flags: &Flags, diagnostics: &Diagnostics) -> FileTexts {
         flags.paths.iter().flat_map(|path| files(Path::new(path), flags.format, diagnostics)).collect();
     // Files above their own limit are reported by name.
     let sizes = paths.iter().filter_map(|path| Some(fs::metadata(path).ok()?.len()));
-    let bytes: u64 = sizes.filter(|bytes| *bytes <= FILE_BYTES_MAX).sum();
+    let bytes: u64 = sizes.filter(|bytes| *bytes <= SMALL_BYTES_MAX).sum();
     if bytes > ALL_BYTES_MAX {
         let (paths, max) = (flags.paths.join(", "), ALL_BYTES_MAX >> 20);
         let text =
@@ -240,18 +237,16 @@ pub fn read_file(path: &Path, format: Option<Format>, diagnostics: &Diagnostics)
 
 fn read_text(path: &Path, diagnostics: &Diagnostics) -> Option<String> {
     let file: Arc<str> = path.display().to_string().into();
-    let report = |text: String| {
-        diagnostics.error(SourceLocation { file: file.clone(), line: 0, column: 0 }, text);
+    let problem = match plain_text::read_small(path).map(|bytes| plain_text::decode(&bytes)) {
+        Ok(Ok(text)) => return Some(text),
+        Ok(Err(error)) => format!("failed to parse: {error}"),
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+            format!("the file is too large; expected at most {} MiB", SMALL_BYTES_MAX >> 20)
+        }
+        Err(error) => format!("config: ReadFile failed: {}", display_io_error(&error)),
     };
-    let bytes = file_text::read(path);
-    let bytes = bytes
-        .map_err(|error| report(format!("config: ReadFile failed: {}", display_io_error(&error))))
-        .ok()?;
-    let Some(bytes) = bytes else {
-        report(format!("the file is too large; expected at most {} MiB", FILE_BYTES_MAX >> 20));
-        return None;
-    };
-    file_text::decode(bytes).map_err(|error| report(format!("failed to parse: {error}"))).ok()
+    diagnostics.error(SourceLocation { file, line: 0, column: 0 }, problem);
+    None
 }
 
 fn parse_text(

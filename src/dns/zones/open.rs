@@ -133,7 +133,7 @@ fn read_file(path: &Path, left: &mut u64) -> Result<Vec<u8>, String> {
         _ => error.to_string(),
     })?;
     *left -= bytes.len() as u64;
-    Ok(plain_text::normalize(bytes))
+    Ok(plain_text::normalize(&bytes))
 }
 
 pub fn display(path: &Path) -> Arc<str> {

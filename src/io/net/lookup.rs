@@ -182,7 +182,7 @@ fn read_file(path: &str, bytes_max: u64) -> io::Result<String> {
 
 /// Decodes a file. Bytes that are not UTF-8 affect only the word that contains them.
 fn decode(bytes: Vec<u8>) -> String {
-    let text = String::from_utf8(plain_text::normalize(bytes));
+    let text = String::from_utf8(plain_text::normalize(&bytes));
     text.unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
 }
 

@@ -15,7 +15,7 @@ use url::Url;
 use super::{settings::Settings, yaml};
 use lictor_io::{
     net::tls::{TrustedServers, client_config, provider},
-    plain_text::{self, display_io_error, normalize},
+    plain_text::{self, decode, display_io_error, normalize},
 };
 
 /// Where Kubernetes puts the token of a pod, and the certificate of its authority.
@@ -55,11 +55,10 @@ impl Credentials {
                 address.ok_or("kubeconfig is not set, and this agent does not run in a pod")?;
             return Credentials::of_pod(&host, &port, &|file| read(&Path::new(POD_FOLDER).join(file)));
         };
-        let (text, folder) = (read(path)?, path.parent().unwrap_or(path));
+        let text = decode(&read(path)?).map_err(|error| format!("{}: {error}", path.display()))?;
+        let folder = path.parent().unwrap_or(path);
         let context = settings.context.as_deref();
-        let found = Credentials::of_kubeconfig(&String::from_utf8_lossy(&text), context, &|file| {
-            read(&folder.join(file))
-        });
+        let found = Credentials::of_kubeconfig(&text, context, &|file| read(&folder.join(file)));
         found.map_err(|error| format!("{}: {error}", path.display()))
     }
 
@@ -129,7 +128,8 @@ impl Credentials {
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let bytes = plain_text::read(path, FILE_BYTES_MAX);
-    bytes.map(normalize).map_err(|error| format!("{}: {}", path.display(), display_io_error(&error)))
+    let bytes = bytes.map_err(|error| format!("{}: {}", path.display(), display_io_error(&error)))?;
+    Ok(normalize(&bytes))
 }
 
 /// Returns the context, cluster or user with this name.

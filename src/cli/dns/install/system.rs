@@ -209,7 +209,7 @@ impl Files for Host {
 
     fn read(&self, path: &str) -> Result<Option<String>, String> {
         match read(&self.full_path(path)) {
-            Ok(bytes) => Ok(Some(String::from_utf8_lossy(&plain_text::normalize(bytes)).into_owned())),
+            Ok(bytes) => Ok(Some(String::from_utf8_lossy(&plain_text::normalize(&bytes)).into_owned())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(format!("{}: {error}", self.full_path(path).display())),
         }

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     file_watch::{FileStates, file_states},
     net::reason,
-    plain_text::read_small,
+    plain_text::{normalize, read_small},
 };
 
 impl AuthorityFiles {
@@ -30,7 +30,7 @@ impl AuthorityFiles {
         let mut authorities = RootCertStore::empty();
         for path in self.files()? {
             let file = path.display();
-            let pem = read_small(&path)
+            let pem = read_pem(&path)
                 .map_err(|error| format!("Error loading from {file}: open {file}: {}", reason(&error)))?;
             let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
             let invalid = |text: &str| format!("failed to parse PEM in {file}: {text}");
@@ -49,7 +49,7 @@ impl AuthorityFiles {
     pub fn certificates(&self) -> Result<Vec<Vec<u8>>, String> {
         let mut all = std::collections::BTreeSet::new();
         for path in self.files()? {
-            let pem = read_small(&path).map_err(|error| format!("{}: {}", path.display(), reason(&error)))?;
+            let pem = read_pem(&path).map_err(|error| format!("{}: {}", path.display(), reason(&error)))?;
             all.extend(CertificateDer::pem_slice_iter(&pem).flatten().map(|der| der.to_vec()));
         }
         Ok(all.into_iter().collect())
@@ -74,6 +74,11 @@ impl AuthorityFiles {
     }
 }
 
+/// Reads a PEM file. The text around its blocks is ignored, so that need not be UTF-8.
+fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
+    Ok(normalize(&read_small(path)?))
+}
+
 /// Adds all files in a directory and its subdirectories.
 fn collect_files(path: &Path, files: &mut Vec<PathBuf>) -> Result<(), (PathBuf, io::Error)> {
     let with_path = |error| (path.to_path_buf(), error);
@@ -94,7 +99,7 @@ impl IdentityFiles {
         let invalid = |reason: String| format!("Failed to load cert/key pair: {reason}");
         let (certificate, key) = (self.certificate.display(), self.key.display());
         let read = |file: &Path| {
-            read_small(file).map_err(|error| invalid(format!("open {}: {}", file.display(), reason(&error))))
+            read_pem(file).map_err(|error| invalid(format!("open {}: {}", file.display(), reason(&error))))
         };
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(&self.certificate)?).collect();
         let chain = chain.map_err(|_| invalid(format!("{certificate}: the PEM data is invalid")))?;
