@@ -246,7 +246,8 @@ fn outcome(case: &str) -> String {
         let (name, text) = part.split_once('\n').unwrap_or((part, ""));
         let path = folder.join("zones").join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, text).unwrap();
+        let pieces = Vec::from_iter(text.split("<0xe9>").map(str::as_bytes));
+        fs::write(path, pieces.join(&0xe9)).unwrap();
     }
     let root = format!("{}/", folder.join("zones").display());
     let message = ZoneFiles::default().read(&[folder.join("zones")], &["consul.", "corp.test."], true);

@@ -182,6 +182,18 @@ impl Token<'_> {
         syntax_error(self.at, format!("found {}; expected {expected}", self.quoted()))
     }
 
+    /// Returns an error if the token has a byte that is not UTF-8. Such bytes must be written as escape sequences.
+    pub fn check_encoding(&self) -> Result<(), SyntaxError> {
+        let Err(error) = std::str::from_utf8(self.raw) else { return Ok(()) };
+        let byte = self.raw[error.valid_up_to()];
+        let offset = u32::try_from(error.valid_up_to() + usize::from(self.quoted)).unwrap_or(u32::MAX);
+        let at = Position { column: self.at.column.saturating_add(offset), ..self.at };
+        syntax_error(
+            at,
+            format!("found the byte {byte:#04x}; expected UTF-8 text, or \\{byte:03} for this byte"),
+        )
+    }
+
     /// Returns the token as text. `None` if it is quoted or not UTF-8.
     pub fn as_str(&self) -> Option<&str> {
         if self.quoted { None } else { std::str::from_utf8(self.raw).ok() }

@@ -157,6 +157,7 @@ impl Parser<'_> {
     }
 
     fn read_entry(&mut self, file: &Arc<str>, entry: &Entry, depth: usize) -> Result<(), SyntaxError> {
+        entry.tokens.iter().try_for_each(Token::check_encoding)?;
         let [first, rest @ ..] = &entry.tokens[..] else { return Ok(()) };
         let directive = first.as_str().filter(|token| token.starts_with('$') && !entry.indented);
         match directive.map(str::to_ascii_uppercase).as_deref() {
