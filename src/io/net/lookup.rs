@@ -24,6 +24,7 @@ use hickory_proto::{
     serialize::binary::{BinDecodable, BinDecoder},
 };
 use nix::net::if_::if_nametoindex;
+use resolv_conf::Config;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -207,6 +208,8 @@ fn parse_server(text: &str) -> Option<SocketAddr> {
 }
 
 /// Returns all DNS servers in the text of `/etc/resolv.conf`, also those beyond the number that programs use.
+///
+/// The crate `resolv_conf` would drop a server on an interface such as `br-lan` or `eth0.100`.
 pub fn name_servers(text: &str) -> Vec<SocketAddr> {
     let server = |line: &str| {
         let mut words = line.split(['#', ';']).next()?.split_whitespace();
@@ -228,52 +231,34 @@ impl Environment {
 impl Resolver {
     /// Parses the text of `/etc/resolv.conf`, as resolv.conf(5) describes it. Unknown lines and options are ignored.
     fn parse(text: &str, environment: &Environment) -> Resolver {
-        let mut resolver = Resolver {
-            servers: name_servers(text),
-            search: Vec::new(),
-            dots_min: 1,
-            wait: Duration::from_secs(5),
-            attempts: 2,
-            rotates: false,
-            uses_tcp: false,
-            queries_top_level: true,
-            queries_v6: true,
-        };
-        let mut search: Vec<&str> =
-            environment.host_name.split_once('.').map(|(_, it)| it).into_iter().collect();
-        for line in text.lines() {
-            let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace().peekable();
-            match words.next() {
-                Some("search" | "domain") if words.peek().is_some() => search = words.collect(),
-                Some("options") => words.for_each(|option| resolver.set(option)),
-                _ => {}
-            }
-        }
+        // The C library ignores `search` without domains, but the parser would forget the earlier ones.
+        let lines = Vec::from_iter(text.lines().filter(|line| line.trim() != "search"));
+        let settings = format!("{}\noptions {}", lines.join("\n"), environment.options);
+        let (config, _ignored) = Config::parse_with_errors(settings.as_bytes());
+
+        let mut search = Vec::from_iter(config.get_last_search_or_domain().map(String::as_str));
         if let Some(domains) = &environment.search {
             search = domains.split_whitespace().collect();
+        } else if search.is_empty() {
+            search.extend(environment.host_name.split_once('.').map(|(_, domain)| domain));
         }
         let domains = search.into_iter().map(|domain| domain.trim_matches('.').to_string());
-        resolver.search = domains.filter(|domain| !domain.is_empty()).collect();
-        environment.options.split_whitespace().for_each(|option| resolver.set(option));
-        resolver.servers.truncate(SERVERS_MAX);
-        if resolver.servers.is_empty() {
-            resolver.servers.push((Ipv4Addr::LOCALHOST, DNS_PORT).into());
-        }
-        resolver
-    }
 
-    fn set(&mut self, option: &str) {
-        let (name, digits) = option.split_once(':').unwrap_or((option, ""));
-        let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-        match (name, is_number.then(|| digits.parse().unwrap_or(u8::MAX))) {
-            ("ndots", Some(value)) => self.dots_min = value.min(15).into(),
-            ("timeout", Some(value)) => self.wait = Duration::from_secs(value.clamp(1, 30).into()),
-            ("attempts", Some(value)) => self.attempts = value.clamp(1, 5).into(),
-            ("rotate", _) => self.rotates = true,
-            ("use-vc", _) => self.uses_tcp = true,
-            ("no-tld-query", _) => self.queries_top_level = false,
-            ("no-aaaa", _) => self.queries_v6 = false,
-            _ => {}
+        let mut servers = name_servers(text);
+        servers.truncate(SERVERS_MAX);
+        if servers.is_empty() {
+            servers.push((Ipv4Addr::LOCALHOST, DNS_PORT).into());
+        }
+        Resolver {
+            servers,
+            search: domains.filter(|domain| !domain.is_empty()).collect(),
+            dots_min: config.ndots.min(15) as usize,
+            wait: Duration::from_secs(config.timeout.clamp(1, 30).into()),
+            attempts: config.attempts.clamp(1, 5) as usize,
+            rotates: config.rotate,
+            uses_tcp: config.use_vc,
+            queries_top_level: !config.no_tld_query,
+            queries_v6: !config.no_aaaa,
         }
     }
 
@@ -454,6 +439,9 @@ mod tests {
         assert_eq!(names("", None, ""), "db.corp.example db", "the default is the domain of the host");
         assert_eq!(names("search\n", None, ""), "db.corp.example db");
         assert_eq!(names("search .\n", None, ""), "db");
+        assert_eq!(names("search a\nsearch b\nsearch \n", None, ""), "db.b db");
+        assert_eq!(names("search a\ndomain b\n", None, ""), "db.b db");
+        assert_eq!(names("search a\nunknown\noptions unknown ndots:x ndots:0\n", None, ""), "db db.a");
         assert_eq!(names("domain a\nsearch b c # d\n;search e\n", None, ""), "db.b db.c db");
         assert_eq!(names("search a\n", Some("b c"), "ndots:0"), "db db.b db.c");
         assert_eq!(names("options no-tld-query\n", None, ""), "db.corp.example");

@@ -1,8 +1,8 @@
 //! Detects which DNS resolver this host uses.
 
-use super::{files::Files, owner::Owner, render::Resolver};
+use super::{files::Files, owner::Owner, plan::is_stub, render::Resolver};
 use lictor_agent::sockets::port_conflict;
-use lictor_io::host;
+use lictor_io::{host, net::name_servers};
 
 /// The detected resolver, and the reason for the decision.
 #[derive(Debug, PartialEq, Eq)]
@@ -67,8 +67,9 @@ pub fn detect(files: &dyn Files, is_running_system: bool) -> Result<Found, Strin
 
 fn choose(evidence: &Evidence) -> Result<Found, String> {
     let found = |resolver, why: String| Ok(Found { resolver, why });
-    let asked: Vec<&str> = evidence.resolv_conf.iter().flat_map(|text| name_servers(text)).collect();
-    if asked.iter().any(|server| ["127.0.0.53", "127.0.0.54"].contains(server)) {
+    let servers = name_servers(evidence.resolv_conf.as_deref().unwrap_or_default());
+    let asked = Vec::from_iter(servers.iter().map(|server| server.ip().to_string()));
+    if servers.iter().any(is_stub) {
         return found(Resolver::SystemdResolved, format!("/etc/resolv.conf names {}", asked.join(", ")));
     }
     for process in &evidence.on_port_53 {
@@ -98,13 +99,6 @@ fn choose(evidence: &Evidence) -> Result<Found, String> {
             ))
         }
     }
-}
-
-fn name_servers(resolv_conf: &str) -> impl Iterator<Item = &str> {
-    resolv_conf.lines().filter_map(|line| {
-        let mut words = line.split_whitespace();
-        if words.next() == Some("nameserver") { words.next() } else { None }
-    })
 }
 
 #[cfg(test)]

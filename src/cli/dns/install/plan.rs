@@ -7,7 +7,8 @@
 pub mod containers;
 mod plain_file;
 
-use self::plain_file::{edited_original, is_stub, remaining_lines};
+pub(super) use self::plain_file::is_stub;
+use self::plain_file::{edited_original, remaining_lines};
 use super::{
     files::{Change, File, Files, State, is_copy},
     owner::{OWNERS, Owner},
