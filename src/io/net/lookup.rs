@@ -31,7 +31,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{datagram::Datagram, stream::Stream, unspecified_address};
+use super::{datagram::Datagram, reason, stream::Stream, unspecified_address};
 use crate::{plain_text, shortage::is_shortage};
 
 /// Timeout for one name, with all its search domains and DNS servers.
@@ -41,6 +41,8 @@ const LOOKUP_LIMIT: Duration = Duration::from_secs(30);
 const OTHER_TYPE_LIMIT: Duration = Duration::from_millis(500);
 /// Timeout for connecting to an address of a host that has further ones.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+const HOSTS_PATH: &str = "/etc/hosts";
+const RESOLV_CONF_PATH: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
 /// Maximum number of DNS servers that are used, as in the C library.
 const SERVERS_MAX: usize = 3;
@@ -98,14 +100,18 @@ pub fn lookup(host: &str, port: u16) -> BoxFuture<'_, io::Result<Vec<SocketAddr>
         if let Ok(address) = host.parse::<IpAddr>() {
             return Ok(vec![(address, port).into()]);
         }
-        let found = addresses_in_hosts(&read_file("/etc/hosts", HOSTS_BYTES_MAX)?, host);
+        // An invalid byte spoils only the word that contains it, so that other names are still resolved.
+        let hosts = read_file(HOSTS_PATH, HOSTS_BYTES_MAX)?;
+        let found = addresses_in_hosts(&String::from_utf8_lossy(&hosts), host);
         let found = match found.is_empty() {
             true if is_localhost(host) => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
             true => {
-                let text = read_file("/etc/resolv.conf", RESOLV_CONF_BYTES_MAX)?;
-                let resolver = Resolver::parse(&text, &Environment::current());
-                let slow = |_| io::Error::new(ErrorKind::TimedOut, "the DNS servers did not respond in time");
-                timeout(LOOKUP_LIMIT, resolver.lookup(host)).await.map_err(slow)??
+                let settings = read_file(RESOLV_CONF_PATH, RESOLV_CONF_BYTES_MAX)?;
+                let resolver = Resolver::parse(&String::from_utf8_lossy(&settings), &Environment::current());
+                let slow =
+                    |_| Err(io::Error::new(ErrorKind::TimedOut, "the DNS servers did not respond in time"));
+                let result = timeout(LOOKUP_LIMIT, resolver.lookup(host)).await.unwrap_or_else(slow);
+                result.map_err(|error| with_invalid_byte(error, &hosts, &settings))?
             }
             false => found,
         };
@@ -168,23 +174,33 @@ fn is_localhost(host: &str) -> bool {
     host == "localhost" || host.ends_with(".localhost")
 }
 
-/// Returns the text of a file. A file that cannot be read counts as empty, as in the C library, unless this process
-/// lacks the resources to read it.
-fn read_file(path: &str, bytes_max: u64) -> io::Result<String> {
+/// Returns the normalized text of a file. A file that cannot be read counts as empty, as in the C library, unless this
+/// process lacks the resources to read it.
+fn read_file(path: &str, bytes_max: u64) -> io::Result<Vec<u8>> {
     match plain_text::read(Path::new(path), bytes_max) {
-        Ok(bytes) => Ok(decode(bytes)),
+        Ok(bytes) => Ok(plain_text::normalize(&bytes)),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => {
             Err(io::Error::other(format!("{path}: {error}")))
         }
         Err(error) if is_shortage(&error) => Err(error),
-        Err(_) => Ok(String::new()),
+        Err(_) => Ok(Vec::new()),
     }
 }
 
-/// Decodes a file. Bytes that are not UTF-8 affect only the word that contains them.
-fn decode(bytes: Vec<u8>) -> String {
-    let text = String::from_utf8(plain_text::normalize(&bytes));
-    text.unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
+/// Adds the first invalid byte outside of comments to the error of a lookup, because it may be the cause.
+fn with_invalid_byte(error: io::Error, hosts: &[u8], resolv_conf: &[u8]) -> io::Error {
+    for (path, text, comment_marks) in
+        [(HOSTS_PATH, hosts, &b"#"[..]), (RESOLV_CONF_PATH, resolv_conf, b"#;")]
+    {
+        let lines = text.split(|byte| *byte == b'\n');
+        let data = lines.filter_map(|line| line.split(|byte| comment_marks.contains(byte)).next());
+        if let Err(invalid) = plain_text::decode(&Vec::from_iter(data).join(&b'\n'))
+            && !is_shortage(&error)
+        {
+            return io::Error::new(error.kind(), format!("{}; {path}: {invalid}", reason(&error)));
+        }
+    }
+    error
 }
 
 /// Returns the addresses of a host in the text of `/etc/hosts`.
@@ -251,7 +267,7 @@ impl Resolver {
         }
         Resolver {
             servers,
-            search: domains.filter(|domain| !domain.is_empty()).collect(),
+            search: domains.filter(|domain| !domain.is_empty() && !domain.contains('\u{fffd}')).collect(),
             dots_min: config.ndots.min(15) as usize,
             wait: Duration::from_secs(config.timeout.clamp(1, 30).into()),
             attempts: config.attempts.clamp(1, 5) as usize,
@@ -455,7 +471,7 @@ mod tests {
         let latin1: Vec<u8> = text.chars().map(|it| it as u8).collect();
         let utf16 = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [latin1, utf16, text.replace('\n', "\r").into(), text.replace('\n', "\r\n").into()] {
-            let text = decode(bytes);
+            let text = String::from_utf8_lossy(&plain_text::normalize(&bytes)).into_owned();
             assert_eq!(addresses_in_hosts(&text, "db"), [IpAddr::from([10, 0, 0, 1])]);
             assert_eq!(
                 Resolver::parse(&text, &Environment::default()).servers,
@@ -464,7 +480,33 @@ mod tests {
         }
         let error = read_file("Cargo.toml", 10).unwrap_err();
         assert_eq!(error.to_string(), "Cargo.toml: the file has more than 10 bytes");
-        assert_eq!(read_file("/dev/zero", 10).unwrap(), "");
+        assert_eq!(read_file("/dev/zero", 10).unwrap(), b"");
+    }
+
+    #[test]
+    fn invalid_byte_spoils_only_its_word() {
+        let hosts = String::from_utf8_lossy(b"10.0.0.1 caf\xe9 db\n10.0.0.2 db # caf\xe9\n");
+        assert_eq!(addresses_in_hosts(&hosts, "db").len(), 2);
+        let text = b"nameserver 10.0.0.53 # caf\xe9\nsearch caf\xe9 a ; caf\xe9\noptions use-vc # caf\xe9\n";
+        let resolver = Resolver::parse(&String::from_utf8_lossy(text), &Environment::default());
+        assert_eq!(resolver.servers, ["10.0.0.53:53".parse().unwrap()]);
+        assert_eq!(resolver.candidates("db"), ["db.a", "db"]);
+        assert!(resolver.uses_tcp);
+    }
+
+    #[test]
+    fn failed_lookup_names_the_line_of_an_invalid_byte_outside_of_comments() {
+        let invalid = "found the byte 0xe9 in line 2, as in Latin-1; expected UTF-8 text";
+        let cases: [(&[u8], &[u8], String); 3] = [
+            (b"# \xe9\n10.0.0.1 db # \xe9\n", b"; \xe9\nsearch a # \xe9\n", "no such host".into()),
+            (b"# \xfc\n10.0.0.1 caf\xe9\n", b"", format!("no such host; /etc/hosts: {invalid}")),
+            (b"", b"; \xfc\nsearch caf\xe9\n", format!("no such host; /etc/resolv.conf: {invalid}")),
+        ];
+        for (hosts, resolv_conf, expected) in cases {
+            let error =
+                with_invalid_byte(io::Error::new(ErrorKind::NotFound, "no such host"), hosts, resolv_conf);
+            assert_eq!((error.kind(), error.to_string()), (ErrorKind::NotFound, expected));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@ use super::*;
 /// Parses the input as both files and as a response. All results must be within their limits.
 pub fn resolver(input: &[u8]) -> bool {
     // Each interface becomes a number, because the system would be asked for a name.
-    let text = decode(input.to_vec()).replace('%', "%1 ");
+    let text = String::from_utf8_lossy(&plain_text::normalize(input)).replace('%', "%1 ");
     let resolver = Resolver::parse(&text, &Environment::default());
     assert!((1..=SERVERS_MAX).contains(&resolver.servers.len()) && resolver.dots_min <= 15);
     assert!((1..=5).contains(&resolver.attempts) && (1..=30).contains(&resolver.wait.as_secs()));
