@@ -360,8 +360,9 @@ fn resolv_conf_with_a_latin1_comment_is_changed_and_restored() {
         assert!(output.status.success(), "{output:?}");
     };
     install(&["-server=127.0.0.1:53", "-domain=consul", "-apply"]);
-    let text = fs::read_to_string(&path).unwrap();
-    assert!(text.contains("nameserver 127.0.0.1\n") && text.contains("nameserver 192.0.2.53\n"), "{text}");
+    let installed = fs::read(&path).unwrap();
+    let text = String::from_utf8_lossy(&installed);
+    assert!(text.contains("nameserver 127.0.0.1\n") && installed.ends_with(original), "{text}");
     install(&["-undo"]);
     assert_eq!(fs::read(&path).unwrap(), original);
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use lictor_agent::host::resolv_conf::MARKER;
+use lictor_io::plain_text;
 
 /// What is at a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,9 +53,14 @@ pub struct Change {
 pub trait Files {
     fn state(&self, path: &str) -> Result<State, String>;
     /// Returns the content of a file and follows links. Returns `None` if the file does not exist.
-    fn read(&self, path: &str) -> Result<Option<String>, String>;
+    fn read_bytes(&self, path: &str) -> Result<Option<Vec<u8>>, String>;
     /// Returns the names in a directory, sorted. Returns none if the directory does not exist.
     fn list(&self, folder: &str) -> Result<Vec<String>, String>;
+
+    /// Returns the text of a file for a search. Bytes that are not UTF-8 are replaced, so it must not be written.
+    fn read(&self, path: &str) -> Result<Option<String>, String> {
+        Ok(self.read_bytes(path)?.map(|bytes| String::from_utf8_lossy(&plain_text::normalize(&bytes)).into()))
+    }
 }
 
 /// Returns whether lictor has written a whole file.

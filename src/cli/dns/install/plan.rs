@@ -15,7 +15,7 @@ use super::{
     render::{DHCLIENT_HOOK, Forwarding, Location, RESOLVERS, Resolver, Snippet, render},
 };
 use lictor_agent::host::resolv_conf::{BACKUP_PATH, CONNECTION_PATH, Connection, MARKER, PATH};
-use lictor_io::net::name_servers;
+use lictor_io::{net::name_servers, plain_text};
 
 const FOLDER_MARKER: &str = "Written by `lictor dns install`, with its folder";
 const UNDO: &str = "remove it with `lictor dns install -undo`.";
@@ -305,12 +305,12 @@ impl Plan<'_> {
 
     fn write_name_servers(&mut self, text: &str) -> Result<(), String> {
         let state = self.state(PATH)?;
-        let current = self.files.read(PATH)?;
+        let current = self.read_copy(PATH)?;
         let current = current
             .ok_or_else(|| format!("{PATH}: found none; expected one with the name servers in use"))?;
         let (original, mut file) = match state.clone() {
             State::File(file) if is_copy(&state) => {
-                let original = self.save_edits()?.or(self.files.read(BACKUP_PATH)?);
+                let original = self.save_edits()?.or(self.read_copy(BACKUP_PATH)?);
                 (original.ok_or_else(missing_backup)?, file)
             }
             _ if self.lease_with_lictor()?.is_some() => return Ok(()),
@@ -319,13 +319,22 @@ impl Plan<'_> {
                 (current, File::from_bytes(Vec::new(), MODE, None))
             }
         };
-        let rest = remaining_lines(&original, text, self.files.read(RESOLVED_SERVERS)?.as_deref());
+        let rest = remaining_lines(&original.text, text, self.files.read(RESOLVED_SERVERS)?.as_deref());
         file.text = format!("# {MARKER}; {UNDO}\n{text}{rest}");
+        file.is_latin1 = original.is_latin1;
         self.set(PATH, State::File(file))
     }
 
-    /// Copies the operator's edits of our file into the saved original, and returns its new text.
-    fn save_edits(&mut self) -> Result<Option<String>, String> {
+    /// Returns a new file with the text of an existing one. Bytes that are not UTF-8 are preserved.
+    fn read_copy(&self, path: &str) -> Result<Option<File>, String> {
+        Ok(self
+            .files
+            .read_bytes(path)?
+            .map(|bytes| File::from_bytes(plain_text::normalize(&bytes), MODE, None)))
+    }
+
+    /// Copies the operator's edits of our file into the saved original, and returns that if it has changed.
+    fn save_edits(&mut self) -> Result<Option<File>, String> {
         let current = Some(self.state(PATH)?).filter(is_copy);
         let (Some(State::File(current)), State::File(mut original)) = (current, self.state(BACKUP_PATH)?)
         else {
@@ -336,15 +345,15 @@ impl Plan<'_> {
         let server =
             connection.map(|connection| connection.first).or(name_servers(&current.text).first().copied());
         let saved = self.files.read(BACKUP_PATH)?.unwrap_or_default();
-        let edited = server.and_then(|server| {
-            edited_original(&current.text, &saved, &format!("nameserver {}", server.ip()))
-        });
-        if let Some(edited) = &edited {
-            original.text.clone_from(edited);
-            original.is_latin1 = current.is_latin1;
-            self.set(BACKUP_PATH, State::File(original))?;
-        }
-        Ok(edited)
+        let Some(server) = server else { return Ok(None) };
+        let edit = |text: &str| edited_original(text, &saved, &format!("nameserver {}", server.ip()));
+        // Bytes that are not UTF-8 are not compared, because 0.4.0 has replaced them in our file.
+        let is_edited = edit(&String::from_utf8_lossy(&current.bytes())).is_some();
+        let (true, Some(text)) = (is_edited, edit(&current.text)) else { return Ok(None) };
+        original.text = text;
+        original.is_latin1 = current.is_latin1;
+        self.set(BACKUP_PATH, State::File(original.clone()))?;
+        Ok(Some(original))
     }
 
     /// Restores the original file. If another program has replaced ours, the original is outdated, and only removed.

@@ -207,9 +207,9 @@ impl Files for Host {
         }
     }
 
-    fn read(&self, path: &str) -> Result<Option<String>, String> {
+    fn read_bytes(&self, path: &str) -> Result<Option<Vec<u8>>, String> {
         match read(&self.full_path(path)) {
-            Ok(bytes) => Ok(Some(String::from_utf8_lossy(&plain_text::normalize(&bytes)).into_owned())),
+            Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(format!("{}: {error}", self.full_path(path).display())),
         }

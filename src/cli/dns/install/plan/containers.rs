@@ -8,6 +8,7 @@ use crate::dns::install::{
     link,
 };
 use lictor_dns::LINK_ADDRESS;
+use lictor_io::plain_text;
 
 pub const AGENT_PATH: &str = "/etc/lictor.d/containers-dns.hcl";
 pub const DOCKER_PATH: &str = "/etc/docker/daemon.json";
@@ -84,10 +85,11 @@ impl Plan<'_> {
                 ));
             }
         };
-        let settings = match self.files.read(DOCKER_PATH)?.filter(|text| !text.trim().is_empty()) {
-            Some(text) => serde_json::from_str(&text).map_err(|error| format!("{DOCKER_PATH}: {error}"))?,
-            None => Map::new(),
-        };
+        let text = plain_text::decode(&file.bytes()).map_err(|error| format!("{DOCKER_PATH}: {error}"))?;
+        if text.trim().is_empty() {
+            return Ok((file, Map::new()));
+        }
+        let settings = serde_json::from_str(&text).map_err(|error| format!("{DOCKER_PATH}: {error}"))?;
         Ok((file, settings))
     }
 

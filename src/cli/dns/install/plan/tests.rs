@@ -31,10 +31,10 @@ impl Files for Host {
         Ok(self.0.get(path).cloned().or(exists).unwrap_or(State::Missing))
     }
 
-    fn read(&self, path: &str) -> Result<Option<String>, String> {
+    fn read_bytes(&self, path: &str) -> Result<Option<Vec<u8>>, String> {
         Ok(match self.0.get(path) {
-            Some(State::File(file)) => Some(file.text.clone()),
-            Some(State::Link(to)) => self.read(&to.display().to_string())?,
+            Some(State::File(file)) => Some(file.bytes()),
+            Some(State::Link(to)) => self.read_bytes(&to.display().to_string())?,
             _ => None,
         })
     }
@@ -156,6 +156,47 @@ fn edits_of_the_operator_outlast_another_install_and_undo() {
             assert_eq!(host.read(PATH).unwrap().unwrap(), expected);
         }
     }
+}
+
+fn file_of(bytes: &[u8]) -> State {
+    State::File(File::from_bytes(bytes.into(), 0o640, Some((0, 7))))
+}
+
+#[test]
+fn bytes_that_are_not_utf8_are_written_back_unchanged() {
+    let resolver = Resolver::ResolvConf(Owner::Operator);
+    let original: &[u8] = b"# caf\xe9\nnameserver 10.0.0.1\n";
+    let edited: &[u8] = b"# caf\xe9\nnameserver 10.0.0.2\n";
+    // The second case is the file that 0.4.0 has written.
+    for (changed, expected) in [
+        (original, original),
+        ("# caf\u{fffd}\nnameserver 10.0.0.1\n".as_bytes(), original),
+        (edited, edited),
+    ] {
+        for repetitions in 0..2 {
+            let mut host = Host([(PATH.into(), file_of(original))].into());
+            host.change(&install(resolver, &forwarding(), &host).unwrap());
+            let installed = host.read_bytes(PATH).unwrap().unwrap();
+            let head = installed.strip_suffix(original).expect("the installed file has the original bytes");
+            host.0.insert(PATH.into(), file_of(&[head, changed].concat()));
+            for _ in 0..repetitions {
+                host.change(&install(resolver, &forwarding(), &host).unwrap());
+                assert_eq!(host.read_bytes(PATH).unwrap().unwrap(), [head, expected].concat());
+            }
+            host.change(&undo(&host).unwrap().0);
+            assert_eq!(host.read_bytes(PATH).unwrap().unwrap(), expected);
+        }
+    }
+}
+
+#[test]
+fn invalid_byte_in_the_settings_of_docker_is_an_error() {
+    let settings =
+        [format!("{{\"dns\": [\"{}\"],\n", lictor_dns::LINK_ADDRESS).as_bytes(), b"\"a\": \"\xe9\"}"]
+            .concat();
+    let host = Host([(containers::DOCKER_PATH.into(), file_of(&settings))].into());
+    let error = containers::undo(&host).unwrap_err();
+    assert!(error.starts_with("/etc/docker/daemon.json: found the byte 0xe9 in line 2"), "{error}");
 }
 
 #[test]
