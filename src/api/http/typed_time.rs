@@ -36,12 +36,12 @@ const DATE_FORMATS: [&str; 9] = [
     "%Y-%m-%d", "%Y/%m/%d", "%d.%m.%Y", "%d/%b/%Y", "%d-%b-%Y", "%d %b %Y", "%b %d %Y", "%d %B %Y",
     "%B %d %Y",
 ];
+const CLOCK_FORMATS: [&str; 4] = ["%R", "%T%.f", "%I:%M %p", "%I:%M:%S%.f %p"];
 const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
-/// A time of day: hour, minute, second, fraction, and AM or PM.
+/// Finds the time of day, which logs put before or after the year and the zone.
 static CLOCK: LazyLock<Regex> = LazyLock::new(|| {
-    let pattern =
-        "(?:^|[ Tt:_])([0-9]{1,2}):([0-9]{2})(?::([0-9]{2})(?:[.,]([0-9]+))?)?(?: ?([AaPp])[Mm](?: |$))?";
+    let pattern = "(?:^|[ Tt:_])([0-9]{1,2}:[0-9]{2}(?::[0-9]{2}(?:[.,][0-9]+)?)?(?: ?[AaPp][Mm](?: |$))?)";
     Regex::new(pattern).expect("the pattern is valid")
 });
 
@@ -152,20 +152,14 @@ fn calendar_time(text: &str, now: &ZonedDateTime) -> Option<TypedTime> {
 /// Returns the time of day in a text, or else midnight, and the length of its last unit.
 fn time_of_day(text: &str) -> Option<(civil::Time, i64)> {
     let Some(parts) = CLOCK.captures(text) else { return Some((civil::Time::midnight(), 1000)) };
-    let part = |at| parts.get(at).map(|part| part.as_str());
-    let number = |at| part(at).unwrap_or("0").parse::<i8>().ok();
-    let hour = match part(5) {
-        None => number(1)?,
-        Some("a" | "A") => number(1)? % 12,
-        Some(_) => number(1)? % 12 + 12,
-    };
-    let nanos = i32::try_from(millis_of(part(4).unwrap_or("0"))? * 1_000_000).ok()?;
-    let unit_millis = match (part(3), part(4)) {
+    let clock = parts[1].trim_end().replace(',', ".");
+    let fields = CLOCK_FORMATS.iter().find_map(|format| strtime::parse(format, &clock).ok())?;
+    let unit_millis = match (fields.second(), fields.subsec_nanosecond()) {
         (None, _) => 60_000,
         (_, None) => 1000,
         _ => 1,
     };
-    Some((civil::Time::new(hour, number(2)?, number(3)?, nanos).ok()?, unit_millis))
+    Some((fields.to_time().ok()?, unit_millis))
 }
 
 /// A date without a year, as syslog prints it, is the last such one.
@@ -214,6 +208,11 @@ mod tests {
         2026-03-01T23:12:07.25Z 1 | 1772406727250 | 1772406727.25 | 01-Mar-2026 23:12:07.250
         2025-12-31T07:05:30Z 1000 | Dec 31 07:05:30 | 31.12.2025 07:05:30 | December 31, 2025 07:05:30
         2026-03-01T00:00:00Z 1000 | yesterday | 2026-03-01
+        2026-03-02T02:12:00Z 60000 | 03:12 +01:00 | 03:12 Europe/Paris | 21:12 America/New_York | 2026-03-02 02:12
+        2026-03-01T23:00:00Z 60000 | yesterday 23:00 | 11:00 pm UTC | 2026-03-01 23:00
+        2026-03-02T00:30:00Z 60000 | 00:30 | 12:30 AM
+        2026-12-31T00:00:00Z 1000 | 2026-12-31
+        2026-03-01T22:00:00Z 1 | 12h | 12 hours ago
         2026-03-02T08:30:00Z 1 | 1.5h | -1h30m | 90min | 1 hour 30 minutes ago
         2026-02-23T10:00:00Z 1 | 7d | 1w | 1 week ago | -7days
         2026-02-02T10:00:00Z 1 | 1M | 1 month ago
@@ -241,6 +240,7 @@ mod tests {
             "",
             "12",
             "25:00",
+            "13:00 AM",
             "UTC",
             "99999999d",
             "2026-02-30 03:12",
