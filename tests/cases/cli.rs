@@ -44,6 +44,47 @@ fn snapshot() {
 }
 
 #[test]
+fn kv_put_stores_the_exact_bytes_of_a_file() {
+    let agent = script::start(&[]);
+    let folder = Folder::new();
+    let path = folder.join("value");
+    for (bytes, base64) in
+        [(&b"\xff\xfea\0"[..], "//5hAA=="), (b"\xef\xbb\xbfa\r", "77u/YQ0="), (b"caf\xe9", "Y2Fm6Q==")]
+    {
+        std::fs::write(&path, bytes).unwrap();
+        run(&mut cli(agent.http(), &["kv", "put", "key", &format!("@{}", path.display())])).success();
+        assert_eq!(agent.get("/v1/kv/key")[0]["Value"], base64);
+    }
+}
+
+#[test]
+fn configuration_in_another_encoding_is_refused_with_a_line() {
+    let folder = Folder::new();
+    let path = folder.join("a.hcl");
+    let text = "# name\nnode_name = \"oak\"\n";
+    let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf32 =
+        format!("\u{feff}{text}").chars().flat_map(|letter| u32::from(letter).to_le_bytes()).collect();
+    let cases: [(Vec<u8>, i32, &str); 6] = [
+        (utf16(&format!("\u{feff}{text}")), 0, "valid"),
+        (text.replace('\n', "\r").into(), 0, "valid"),
+        (b"a = 1\n# M\xfcller".into(), 1, "found the byte 0xfc in line 2, as in Latin-1"),
+        (b"\xff\xfea\0b".into(), 1, "found invalid UTF-16 in line 1"),
+        (utf16(text), 1, "a.hcl:2:1"),
+        (utf32, 1, "a.hcl:2:1"),
+    ];
+    for (bytes, code, expected) in cases {
+        std::fs::write(&path, bytes).unwrap();
+        let result = run(support::piped(lictor_path()).arg("validate").arg(&path));
+        assert!(
+            result.code == Some(code) && result.text().contains(expected),
+            "{expected}: {}",
+            result.text()
+        );
+    }
+}
+
+#[test]
 fn keyring() {
     let agent = script::start(&["-encrypt=AQEBAQEBAQEBAQEBAQEBAQ=="]);
     script::run_with("keyring.txt", &agent);

@@ -177,3 +177,17 @@ fn certified_key(certificate: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, St
 fn tls(trusted: TrustedServers, key: Option<Arc<CertifiedKey>>) -> Result<Arc<ClientConfig>, String> {
     client_config(trusted, key, provider(), DEFAULT_VERSIONS).map(Arc::new).map_err(|error| error.to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_byte_in_a_kubeconfig_file_is_an_error_with_its_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), b"kind: Config\ncurrent-context: caf\xe9\n").unwrap();
+        let settings = Settings { kubeconfig: Some(file.path().into()), ..Settings::default() };
+        let error = settings.check_credentials().unwrap_err();
+        assert!(error.contains("found the byte 0xe9 in line 2"), "{error}");
+    }
+}

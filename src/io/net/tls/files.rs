@@ -142,3 +142,17 @@ pub fn states(settings: &Settings) -> FileStates {
     }
     file_states(files)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_around_a_certificate_need_not_be_utf8() {
+        let certificate = rcgen::generate_simple_self_signed(["oak".into()]).unwrap().cert;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), [b"friendlyName: M\xfcller\n", certificate.pem().as_bytes()].concat())
+            .unwrap();
+        assert_eq!(AuthorityFiles::File(file.path().into()).read().unwrap().len(), 1);
+    }
+}
