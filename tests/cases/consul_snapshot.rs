@@ -150,10 +150,11 @@ fn sizes_and_depths_are_limited() {
     let with = |records: &[u8]| gzip(&tar(&[&state_of_case(""), records].concat()));
     for (record, expected) in [
         (&[0x91; 100_000][..], "it has more than 48 levels"),
-        (b"\xdb\xff\xff\xff\xff", "it has more than 16777216 bytes"),
+        (&[&b"\xdb\xff\xff\xff\xff"[..], &vec![0; 16 << 20]].concat(), "it has more than 16777216 bytes"),
+        (b"\xdb\xff\xff\xff\xff", "it ends too early"),
         (b"\xdf\xff\xff\xff\xff", "it ends too early"),
-        (&[&b"\xdd\xff\xff\xff\xff"[..], &vec![0; 1 << 20]].concat(), "it has more than 1048576 values"),
-        (b"\xc1", "it has the byte 0xc1 where a value is expected"),
+        (&[&b"\xdd\xff\xff\xff\xff"[..], &vec![0; 1 << 20]].concat(), "it has more than 1048576 parts"),
+        (b"\xd4\x07\0", "it has a value of the extension type 7, which Consul does not write"),
     ] {
         let text = fault(&with(&[b"\x02", record].concat()), u64::MAX);
         assert_eq!(

@@ -6,6 +6,11 @@ use std::{
     io::{self, Read},
 };
 
+use rmpv::{
+    Value,
+    decode::{Error, read_value_with_max_depth},
+};
+
 /// A value of MessagePack.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Item {
@@ -27,36 +32,42 @@ pub enum PackedError {
     Incomplete,
     #[error("{0}")]
     Io(io::Error),
-    #[error("it has the byte {0:#04x} where a value is expected")]
-    Marker(u8),
+    #[error("it has a value of the extension type {0}, which Consul does not write")]
+    Extension(i8),
     #[error("it has more than {RECORD_BYTES_MAX} bytes")]
     Bytes,
-    #[error("it has more than {VALUES_MAX} values")]
-    Values,
+    #[error("it has more than {PARTS_MAX} parts")]
+    Parts,
     #[error("it has more than {DEPTH_MAX} levels")]
     Depth,
 }
 
 /// Maximum size of one record, such as a key with its value. A snapshot with a larger one is rejected.
 const RECORD_BYTES_MAX: u64 = 16 << 20;
-/// Maximum number of values in one record. A snapshot with more is rejected.
-const VALUES_MAX: usize = 1 << 20;
+/// Maximum number of parts in one record. A value has up to three: its type, length and content. A snapshot with more is
+/// rejected.
+const PARTS_MAX: usize = 1 << 20;
 /// Maximum depth of lists and maps in a record. A snapshot with a deeper one is rejected.
 const DEPTH_MAX: usize = 48;
 
-struct Reader<'a> {
+/// Ends at the limits of a record. Without the limit on parts, each byte could become a value of 32 bytes.
+struct RecordReader<'a> {
     from: io::Take<&'a mut dyn Read>,
-    values: usize,
+    parts: usize,
 }
 
 impl Item {
     /// Reads the next value. Memory grows only with the bytes that are there, whatever their lengths claim.
     pub fn read(from: &mut dyn Read) -> Result<Item, PackedError> {
-        let mut reader = Reader { from: from.take(RECORD_BYTES_MAX), values: 0 };
-        reader.item(0).map_err(|error| match error {
-            PackedError::Incomplete if reader.from.limit() == 0 => PackedError::Bytes,
-            other => other,
-        })
+        let mut reader = RecordReader { from: from.take(RECORD_BYTES_MAX), parts: 0 };
+        // rmpv counts two steps for a list or map, and three for a text.
+        match read_value_with_max_depth(&mut reader, 2 * DEPTH_MAX + 3) {
+            Ok(value) => value.try_into(),
+            Err(Error::DepthLimitExceeded) => Err(PackedError::Depth),
+            Err(_) if reader.parts > PARTS_MAX => Err(PackedError::Parts),
+            Err(_) if reader.from.limit() == 0 => Err(PackedError::Bytes),
+            Err(Error::InvalidMarkerRead(error) | Error::InvalidDataRead(error)) => Err(error.into()),
+        }
     }
 
     /// Returns the value of a key, or `Nil` if this is not a map with that key.
@@ -111,65 +122,36 @@ impl From<&str> for Item {
     }
 }
 
-impl Reader<'_> {
-    fn item(&mut self, depth: usize) -> Result<Item, PackedError> {
-        self.values += 1;
-        if self.values > VALUES_MAX {
-            return Err(PackedError::Values);
-        }
-        if depth > DEPTH_MAX {
-            return Err(PackedError::Depth);
-        }
-        let marker = self.unsigned(1)? as u8;
-        Ok(match marker {
-            0x00..=0x7f | 0xe0..=0xff => Item::Int((marker as i8).into()),
-            0x80..=0x8f => self.map((marker & 0x0f).into(), depth)?,
-            0x90..=0x9f => self.list((marker & 0x0f).into(), depth)?,
-            0xa0..=0xbf => self.bytes((marker & 0x1f).into())?,
-            0xc0 => Item::Nil,
-            0xc2 | 0xc3 => Item::Bool(marker == 0xc3),
-            0xc4..=0xc6 => self.unsigned(1 << (marker - 0xc4)).and_then(|length| self.bytes(length))?,
-            0xca => Item::Float(f32::from_bits(self.unsigned(4)? as u32).into()),
-            0xcb => Item::Float(f64::from_bits(self.unsigned(8)?)),
-            0xcc..=0xcf => Item::Int(self.unsigned(1 << (marker - 0xcc))?.into()),
-            0xd0..=0xd3 => {
-                let length = 1 << (marker - 0xd0);
-                let unused_bits = 64 - 8 * length;
-                Item::Int((((self.unsigned(length)? << unused_bits) as i64) >> unused_bits).into())
-            }
-            0xd9..=0xdb => self.unsigned(1 << (marker - 0xd9)).and_then(|length| self.bytes(length))?,
-            0xdc | 0xdd => self.unsigned(2 << (marker - 0xdc)).and_then(|count| self.list(count, depth))?,
-            0xde | 0xdf => self.unsigned(2 << (marker - 0xde)).and_then(|count| self.map(count, depth))?,
-            _ => return Err(PackedError::Marker(marker)),
+impl TryFrom<Value> for Item {
+    type Error = PackedError;
+
+    fn try_from(value: Value) -> Result<Item, PackedError> {
+        let member = |(key, value): (Value, Value)| {
+            let key = String::from_utf8_lossy(key.as_slice().unwrap_or_default()).into_owned();
+            Item::try_from(value).map(|item| (key, item))
+        };
+        Ok(match value {
+            Value::Nil => Item::Nil,
+            Value::Boolean(flag) => Item::Bool(flag),
+            Value::Integer(number) => match number.as_i64() {
+                Some(signed) => Item::Int(signed.into()),
+                None => Item::Int(number.as_u64().unwrap_or_default().into()),
+            },
+            Value::F32(number) => Item::Float(number.into()),
+            Value::F64(number) => Item::Float(number),
+            Value::String(text) => Item::Bytes(text.into_bytes()),
+            Value::Binary(bytes) => Item::Bytes(bytes),
+            Value::Array(values) => Item::List(values.into_iter().map(Item::try_from).collect::<Result<_, _>>()?),
+            Value::Map(members) => Item::Map(members.into_iter().map(member).collect::<Result<_, _>>()?),
+            Value::Ext(kind, _) => return Err(PackedError::Extension(kind)),
         })
     }
+}
 
-    /// Reads a big-endian number of up to 8 bytes.
-    fn unsigned(&mut self, length: usize) -> Result<u64, PackedError> {
-        let mut bytes = [0; 8];
-        self.from.read_exact(&mut bytes[8 - length..])?;
-        Ok(u64::from_be_bytes(bytes))
-    }
-
-    fn bytes(&mut self, length: u64) -> Result<Item, PackedError> {
-        if length > self.from.limit() {
-            return Err(PackedError::Bytes);
-        }
-        let mut bytes = Vec::with_capacity(length.min(4096) as usize);
-        (&mut self.from).take(length).read_to_end(&mut bytes)?;
-        if bytes.len() as u64 == length { Ok(Item::Bytes(bytes)) } else { Err(PackedError::Incomplete) }
-    }
-
-    fn list(&mut self, count: u64, depth: usize) -> Result<Item, PackedError> {
-        (0..count).map(|_| self.item(depth + 1)).collect::<Result<_, _>>().map(Item::List)
-    }
-
-    fn map(&mut self, count: u64, depth: usize) -> Result<Item, PackedError> {
-        let member = |_| {
-            let key = String::from_utf8_lossy(self.item(depth + 1)?.bytes()).into_owned();
-            Ok((key, self.item(depth + 1)?))
-        };
-        (0..count).map(member).collect::<Result<_, _>>().map(Item::Map)
+impl Read for RecordReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.parts += 1;
+        if self.parts > PARTS_MAX { Ok(0) } else { self.from.read(buffer) }
     }
 }
 
