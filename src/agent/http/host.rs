@@ -1,55 +1,43 @@
 //! Describes the host for `/v1/agent/host`, from files under `/proc`. Missing values are left out, and files
 //! that cannot be read are listed under `Errors`.
 
-use std::{collections::BTreeMap, fs};
+use std::collections::BTreeMap;
 
-use lictor_io::clock;
+use lictor_io::{clock, host::system_file};
+use procfs::{CpuInfo, Current, Meminfo, Uptime, boot_time_secs, process::all_processes};
 use nix::sys::statvfs::statvfs;
 use serde_json::{Map, Value, json};
 
 /// Returns the description as JSON. This reads files, so call it on a blocking thread.
 pub fn describe() -> Vec<u8> {
     let mut unread = Vec::new();
-    let mut read = |path: &str| {
-        fs::read_to_string(path).unwrap_or_else(|error| {
-            unread.push(format!("{path}: {error}"));
-            String::new()
-        })
-    };
-    let (memory, cpus) = (memory(&read("/proc/meminfo")), cpus(&read("/proc/cpuinfo")));
-    let host = host(&mut read);
-    let disk = disk("/").unwrap_or_else(|error| {
-        unread.push(format!("/: {error}"));
-        Value::Null
-    });
+    let mut part = |result: Result<Value, String>| result.map_err(|error| unread.push(error)).ok();
+    let memory = part(Meminfo::current().map(|info| memory(&info)).map_err(|error| error.to_string()));
+    let cpus = part(CpuInfo::current().map(|info| cpus(&info)).map_err(|error| error.to_string()));
+    let disk = part(disk("/").map_err(|error| format!("/: {error}")));
     let errors = if unread.is_empty() { Value::Null } else { json!(unread) };
     let at = clock::utc().timestamp_nanos_opt();
     let all = json!({
-        "Memory": memory, "CPU": cpus, "Host": host, "Disk": disk, "CollectionTime": at, "Errors": errors
+        "Memory": memory, "CPU": cpus, "Host": host(), "Disk": disk, "CollectionTime": at, "Errors": errors
     });
     all.to_string().into_bytes()
 }
 
-/// Converts `/proc/meminfo` to the fields of the response, in bytes.
-fn memory(text: &str) -> Value {
-    let fields: BTreeMap<&str, u64> = pairs(text)
-        .filter_map(|(key, value)| Some((key, value.trim_end_matches(" kB").parse::<u64>().ok()? * 1024)))
-        .collect();
-    let get = |key: &str| fields.get(key).copied().unwrap_or(0);
-    let cached = get("Cached") + get("SReclaimable");
-    let used = get("MemTotal").saturating_sub(get("MemFree") + get("Buffers") + cached);
+fn memory(info: &Meminfo) -> Value {
+    let cached = info.cached + info.s_reclaimable.unwrap_or(0);
+    let used = info.mem_total.saturating_sub(info.mem_free + info.buffers + cached);
     json!({
-        "total": get("MemTotal"), "available": get("MemAvailable"), "used": used,
-        "usedPercent": percent(used, get("MemTotal")), "free": get("MemFree"), "active": get("Active"),
-        "inactive": get("Inactive"), "buffers": get("Buffers"), "cached": cached, "dirty": get("Dirty"),
-        "shared": get("Shmem"), "slab": get("Slab"), "swapTotal": get("SwapTotal"), "swapFree": get("SwapFree"),
+        "total": info.mem_total, "available": info.mem_available, "used": used,
+        "usedPercent": percent(used, info.mem_total), "free": info.mem_free, "active": info.active,
+        "inactive": info.inactive, "buffers": info.buffers, "cached": cached, "dirty": info.dirty,
+        "shared": info.shmem, "slab": info.slab, "swapTotal": info.swap_total, "swapFree": info.swap_free,
     })
 }
 
-/// Converts `/proc/cpuinfo`, which has a paragraph for each processor. The keys depend on the architecture.
-fn cpus(text: &str) -> Vec<Value> {
-    let described = text.split("\n\n").map(|one| pairs(one).collect::<BTreeMap<_, _>>());
-    let cpus = described.filter_map(|one| {
+/// Describes each processor. The keys depend on the architecture.
+fn cpus(info: &CpuInfo) -> Value {
+    let cpus = (0..info.num_cores()).filter_map(|at| {
+        let one = info.get_info(at)?;
         let number = |key: &str| one.get(key).and_then(|value| value.parse::<f64>().ok());
         let mut cpu =
             Map::from_iter([("cpu".to_string(), json!(one.get("processor")?.parse::<u32>().ok()?))]);
@@ -75,20 +63,16 @@ fn cpus(text: &str) -> Vec<Value> {
     cpus.collect()
 }
 
-fn host(read: &mut impl FnMut(&str) -> String) -> Value {
-    let mut line = |path: &str| read(path).trim().to_string();
+fn host() -> Value {
+    let line = |path: &str| system_file(path).trim().to_string();
     let (hostname, kernel) = (line("/proc/sys/kernel/hostname"), line("/proc/sys/kernel/osrelease"));
-    let (uptime, stat, release) = (line("/proc/uptime"), line("/proc/stat"), line("/etc/os-release"));
-    let uptime = uptime.split('.').next().and_then(|seconds| seconds.parse::<u64>().ok());
-    let boot_time = stat.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<u64>().ok());
+    let uptime = Uptime::current().ok().map(|uptime| uptime.uptime_duration().as_secs());
+    let release = system_file("/etc/os-release");
     let release: BTreeMap<&str, &str> = release.lines().filter_map(|line| line.split_once('=')).collect();
     let release_field = |key: &str| release.get(key).map_or("", |value| value.trim_matches('"'));
-    let is_process = |name: &str| name.bytes().all(|byte| byte.is_ascii_digit());
-    let processes = fs::read_dir("/proc").map_or(0, |entries| {
-        entries.flatten().filter(|entry| entry.file_name().to_str().is_some_and(is_process)).count()
-    });
+    let processes = all_processes().map_or(0, Iterator::count);
     json!({
-        "hostname": hostname, "uptime": uptime, "bootTime": boot_time, "procs": processes,
+        "hostname": hostname, "uptime": uptime, "bootTime": boot_time_secs().ok(), "procs": processes,
         "os": std::env::consts::OS, "platform": release_field("ID"), "platformVersion": release_field("VERSION_ID"),
         "kernelVersion": kernel, "kernelArch": std::env::consts::ARCH,
     })
@@ -106,27 +90,26 @@ fn disk(path: &str) -> nix::Result<Value> {
     }))
 }
 
-/// Parses lines of the form `key : value`.
-fn pairs(text: &str) -> impl Iterator<Item = (&str, &str)> {
-    text.lines().filter_map(|line| line.split_once(':')).map(|(key, value)| (key.trim(), value.trim()))
-}
-
 fn percent(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 * 100.0 / whole as f64 }
 }
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromRead;
+
     use super::*;
 
     #[test]
     fn memory_is_reported_in_bytes() {
         let text = "MemTotal:        1000 kB\nMemFree:          100 kB\nMemAvailable:     600 kB\nBuffers:           50 kB\nCached:           300 kB\nSReclaimable:      50 kB\nHugePages_Total:       0\n";
-        let memory = memory(text);
+        let others = "SwapCached Active Inactive SwapTotal SwapFree Dirty Writeback Mapped Slab Committed_AS VmallocTotal \
+            VmallocUsed VmallocChunk";
+        let others: String = others.split(' ').map(|key| format!("{key}: 0 kB\n")).collect();
+        let memory = memory(&Meminfo::from_read((others + text).as_bytes()).unwrap());
         let wanted = json!([1_024_000, 614_400, 512_000, 50.0, 358_400]);
         let found = ["total", "available", "used", "usedPercent", "cached"].map(|key| memory[key].clone());
         assert_eq!(json!(found), wanted);
-        assert_eq!(super::memory("")["usedPercent"], 0.0);
     }
 
     #[test]
@@ -137,6 +120,6 @@ mod tests {
              "cores": 1, "flags": ["fpu", "vme"]},
             {"cpu": 1, "cores": 1, "flags": ["fp", "asimd"]},
         ]);
-        assert_eq!(json!(cpus(text)), wanted);
+        assert_eq!(cpus(&CpuInfo::from_read(text.as_bytes()).unwrap()), wanted);
     }
 }

@@ -4,10 +4,10 @@
 use std::{
     fmt, fs, io,
     net::{IpAddr, SocketAddr},
-    path::Path,
 };
 
-use lictor_io::net::socket_table::{self, SocketEntry};
+use lictor_io::net::socket_table;
+use procfs::process::{FDTarget, Process, all_processes};
 
 /// Process that uses a socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,15 +56,13 @@ pub fn predict(addr: SocketAddr) -> Option<String> {
 
 /// Returns the processes whose sockets conflict with one at `addr`.
 pub fn holders(protocol: &str, addr: SocketAddr) -> Vec<Holder> {
-    let proc = Path::new("/proc");
-    let conflicting: Vec<SocketEntry> = socket_table::read(if protocol == "TCP" { "tcp" } else { "udp" })
-        .filter(|entry| (protocol != "TCP" || entry.listens) && conflicts(entry.local, addr))
-        .collect();
+    let sockets = if protocol == "TCP" { Vec::from_iter(socket_table::tcp()) } else { socket_table::udp().collect() };
+    let conflicting = sockets.iter().filter(|entry| entry.listens && conflicts(entry.local, addr));
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let mut found: Vec<Holder> = Vec::new();
     for entry in conflicting {
         let user = user_name(&users, entry.uid);
-        let processes = processes(proc, entry.inode);
+        let processes = processes(entry.inode);
         let known =
             processes.into_iter().map(|process| Holder { process: Some(process), user: user.clone() });
         let mut known: Vec<Holder> = known.collect();
@@ -125,20 +123,13 @@ pub fn user_name(passwd: &str, uid: u32) -> String {
 }
 
 /// Returns the ID and name of each process that has the socket open and that this process may inspect.
-fn processes(proc: &Path, inode: u64) -> Vec<(u32, String)> {
-    let link = format!("socket:[{inode}]");
-    let entries = fs::read_dir(proc).into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let has_socket = |pid: &u32| {
-        let fds = fs::read_dir(proc.join(pid.to_string()).join("fd"));
-        let mut fds = fds.into_iter().flatten().flatten();
-        fds.any(|fd| fs::read_link(fd.path()).is_ok_and(|to| to.as_os_str() == link.as_str()))
+fn processes(inode: u64) -> Vec<(u32, String)> {
+    let has_socket = |process: &Process| {
+        let mut files = process.fd().into_iter().flatten().flatten();
+        files.any(|file| file.target == FDTarget::Socket(inode))
     };
-    let named = |pid: u32| {
-        let name = fs::read_to_string(proc.join(pid.to_string()).join("comm")).unwrap_or_default();
-        (pid, name.trim_end().to_string())
-    };
-    pids.filter(has_socket).map(named).collect()
+    let holders = all_processes().into_iter().flatten().flatten().filter(has_socket);
+    holders.filter_map(|process| Some((process.pid.cast_unsigned(), process.stat().ok()?.comm))).collect()
 }
 
 #[cfg(test)]

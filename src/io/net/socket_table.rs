@@ -1,14 +1,12 @@
 //! Reads the kernel's tables of the sockets in this network namespace, which show the user of each.
 
-use std::{
-    fs::File,
-    io::{BufRead, BufReader},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-};
+use std::net::SocketAddr;
+
+use procfs::{net::TcpState, process::Process};
 
 use super::own_addresses;
 
-/// Socket in one line of `/proc/net/{tcp,udp}{,6}`.
+/// Socket of TCP or UDP.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SocketEntry {
     pub local: SocketAddr,
@@ -18,6 +16,8 @@ pub struct SocketEntry {
     /// 0 if no process has the socket, because it is not accepted yet or closed already. `uid` may then be that of root.
     pub inode: u64,
 }
+
+type Table<T> = fn(&Process) -> procfs::ProcResult<Vec<T>>;
 
 /// Who has the other end of a connection.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,13 +29,31 @@ pub enum Peer {
     Unknown,
 }
 
-/// Returns the sockets of `tcp` or `udp`, for both versions of IP. The kernel may skip a socket while others are closed.
-pub fn read(protocol: &str) -> impl Iterator<Item = SocketEntry> {
-    // Unlike `/proc/net`, this path also exists in a unit with `ProcSubset=pid`.
-    let paths = ["", "6"].map(|version| format!("/proc/self/net/{protocol}{version}"));
-    let files = paths.into_iter().filter_map(|path| File::open(path).ok());
-    let lines = files.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok));
-    lines.filter_map(|line| parse_entry(&line))
+/// Returns the TCP sockets, for both versions of IP. The kernel may skip a socket while others are closed.
+pub fn tcp() -> impl Iterator<Item = SocketEntry> {
+    read([Process::tcp, Process::tcp6]).map(|entry| SocketEntry {
+        local: entry.local_address,
+        remote: entry.remote_address,
+        listens: entry.state == TcpState::Listen,
+        uid: entry.uid,
+        inode: entry.inode,
+    })
+}
+
+/// Works like [`tcp`] for UDP, where each socket listens.
+pub fn udp() -> impl Iterator<Item = SocketEntry> {
+    read([Process::udp, Process::udp6]).map(|entry| SocketEntry {
+        local: entry.local_address,
+        remote: entry.remote_address,
+        listens: true,
+        uid: entry.uid,
+        inode: entry.inode,
+    })
+}
+
+/// Unlike `/proc/net`, the tables of this process also exist in a unit with `ProcSubset=pid`.
+fn read<T>(tables: [Table<T>; 2]) -> impl Iterator<Item = T> {
+    tables.into_iter().filter_map(|table| table(&Process::myself().ok()?).ok()).flatten()
 }
 
 /// Finds the other end of the TCP connection from `own` to `other`. The user of the listener would prove nothing, because
@@ -47,7 +65,7 @@ pub(super) fn find_peer(own: SocketAddr, other: SocketAddr) -> Peer {
     {
         return Peer::OtherHost;
     }
-    accepting_user(own, other, read("tcp")).map_or(Peer::Unknown, Peer::User)
+    accepting_user(own, other, tcp()).map_or(Peer::Unknown, Peer::User)
 }
 
 fn accepting_user(
@@ -61,60 +79,12 @@ fn accepting_user(
     table.find(|entry| entry.inode != 0 && is_other_end(entry)).map(|entry| entry.uid)
 }
 
-fn parse_entry(line: &str) -> Option<SocketEntry> {
-    let words: Vec<&str> = line.split_whitespace().collect();
-    Some(SocketEntry {
-        local: read_address(words.get(1)?)?,
-        remote: read_address(words.get(2)?)?,
-        listens: *words.get(3)? == "0A",
-        uid: words.get(7)?.parse().ok()?,
-        inode: words.get(9)?.parse().ok()?,
-    })
-}
-
-fn read_address(text: &str) -> Option<SocketAddr> {
-    let (ip, port) = text.split_once(':')?;
-    Some((read_ip(ip)?, u16::from_str_radix(port, 16).ok()?).into())
-}
-
-/// Parses an address in hexadecimal: 32-bit words in the byte order of this host.
-fn read_ip(hex: &str) -> Option<IpAddr> {
-    let word = |at: usize| Some(u32::from_str_radix(hex.get(at * 8..at * 8 + 8)?, 16).ok()?.to_ne_bytes());
-    match hex.len() {
-        8 => Some(Ipv4Addr::from(word(0)?).into()),
-        32 => {
-            let bytes: [[u8; 4]; 4] = [word(0)?, word(1)?, word(2)?, word(3)?];
-            Some(Ipv6Addr::from(<[u8; 16]>::try_from(bytes.concat()).ok()?).into())
-        }
-        _ => None,
-    }
-}
-
-#[cfg(all(test, target_endian = "little"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 
-    const TABLE: &str = "\
-  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
-   0: 3500007F:0035 00000000:0000 0A 00000000:00000000 00:00000000 00000000   101        0 1525 1 000000009cfe3f92 100 0 0 10 0
-   1: 0100007F:A69D 0100007F:0035 06 00000000:00000000 03:00000481 00000000     0        0 0 3 00000000bf945939
-   2: short line
-   0: 00000000000000000000000001000000:2198 00000000000000000000000000000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 77 1 0 100 0 0 10 0";
-
     fn entry(local: &str, remote: &str, listens: bool, uid: u32, inode: u64) -> SocketEntry {
         SocketEntry { local: local.parse().unwrap(), remote: remote.parse().unwrap(), listens, uid, inode }
-    }
-
-    #[test]
-    fn socket_tables_of_the_kernel_are_parsed() {
-        assert_eq!(
-            Vec::from_iter(TABLE.lines().filter_map(parse_entry)),
-            [
-                entry("127.0.0.53:53", "0.0.0.0:0", true, 101, 1525),
-                entry("127.0.0.1:42653", "127.0.0.1:53", false, 0, 0),
-                entry("[::1]:8600", "[::]:0", true, 0, 77),
-            ]
-        );
     }
 
     #[test]

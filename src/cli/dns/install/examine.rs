@@ -64,7 +64,7 @@ pub fn check_asked(host: &Host, resolver: Resolver) -> Result<(), String> {
 
 /// Returns whether a resolver serves only this host, and keeps the order of records. Unbound and BIND shuffle them.
 pub fn is_own_stub(resolver: Resolver) -> bool {
-    let mut listeners = socket_table::read("udp").map(|entry| entry.local).filter(|addr| addr.port() == 53);
+    let mut listeners = socket_table::udp().map(|entry| entry.local).filter(|addr| addr.port() == 53);
     match resolver {
         Resolver::NetworkManager => true,
         Resolver::SystemdResolved | Resolver::ResolvedLink => {
