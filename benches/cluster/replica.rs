@@ -107,7 +107,7 @@ fn instance(number: usize) -> String {
 
 async fn connect(stop: &CancellationToken) -> Outcome<ReplicaStream> {
     let client = client(stop);
-    Ok(client.replica(ReplicaRequest::default()).await?)
+    Ok(client.replica(ReplicaRequest::default(), &[]).await?)
 }
 
 fn client(stop: &CancellationToken) -> rpc::Client {
@@ -120,7 +120,7 @@ fn client(stop: &CancellationToken) -> rpc::Client {
 async fn follow(stop: CancellationToken, mut request: ReplicaRequest, batches: Arc<AtomicU64>) {
     let (client, mut pause) = (client(&stop), Duration::ZERO);
     loop {
-        if let Ok(mut stream) = client.replica(request.clone()).await {
+        if let Ok(mut stream) = client.replica(request.clone(), &[]).await {
             pause = Duration::ZERO;
             while let Ok(part) = stream.next().await {
                 let Some(end) = part.end else { continue };

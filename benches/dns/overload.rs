@@ -230,7 +230,7 @@ fn serve(recursor: SocketAddr) -> Outcome<()> {
     let recursion = Recursion { recursors: vec![recursor.into()], ..Recursion::default() };
     let settings = Settings { recursion, ..Settings::default() };
     let server =
-        Server::bind(&[SocketAddr::from((Ipv4Addr::LOCALHOST, 0))], &TransportSettings::new(&settings))?;
+        Server::bind(&[SocketAddr::from((Ipv4Addr::LOCALHOST, 0))],Default::default(),  &TransportSettings::new(&settings))?;
     println!("{}", server.addrs()[0]);
     let published = Published {
         catalog: Arc::new(ArcSwapOption::from_pointee(catalog())),

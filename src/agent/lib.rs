@@ -36,6 +36,7 @@ use lictor_admission::host::{Joins, Keeper, standing::Objection};
 use lictor_api::audit::AuditLog;
 use lictor_catalog::Subscribe;
 use lictor_check::Runner;
+use lictor_cluster::local::Cause;
 use lictor_cluster::{
     ClusterTasks, Identity,
     data_dir::DataDir,
@@ -140,7 +141,7 @@ impl Agent {
                 pool.joining.addresses.retain(|join| !join.ip().is_some_and(|ip| keeper.has_abandoned(ip)));
             }
         }
-        let start_pool = light_pool.unwrap_or(&lictor_gossip::Pool::start_with);
+        let start_pool = light_pool.unwrap_or(&lictor_gossip::Pool::start);
         let (membership, pool_task) = membership::start(
             identity.clone(),
             &settings,
@@ -248,7 +249,7 @@ impl Agent {
         let dns_handlers = is_full.then(|| shared.serve_dns(listeners.dns, &mut dns_tasks, &stop_dns));
         shared.record_health(settings.free_bytes_min, &mut tasks, &stop);
         shared.cluster.start(&mut tasks, &stop);
-        shared.registrations.set(reloadable.local, &reloadable.node_meta);
+        shared.registrations.set(reloadable.local, &reloadable.node_meta, Cause::default());
         let storage_thread = shared.registrations.start(storage_files);
         let Shared { registrations, membership, .. } = &*shared;
         tasks.spawn_boxed(local::process_check_results(registrations.clone(), results_queue, stop.clone()));
@@ -307,7 +308,7 @@ impl Agent {
     /// # Errors
     /// Returns all errors, one per line.
     pub async fn reload(&self) -> Result<(), String> {
-        self.shared.reload().await
+        self.shared.reload(Cause::default()).await
     }
 
     /// Sets where the warnings of the last reload are found, so that the client that has requested it can show them.

@@ -207,12 +207,7 @@ impl Shared {
     }
 
     /// Reads the configuration again and applies it. If it has any error, nothing changes.
-    pub async fn reload(&self) -> Result<(), String> {
-        self.reload_for(Cause::default()).await
-    }
-
-    /// Works like [`Shared::reload`], for the request of a client.
-    pub async fn reload_for(&self, cause: Cause) -> Result<(), String> {
+    pub async fn reload(&self, cause: Cause) -> Result<(), String> {
         let files = self.config_files.get().map(|files| (files, files.states()));
         let result = self.try_reload(cause).await;
         if let Some((files, states)) = files.filter(|_| result.is_ok()) {
@@ -273,7 +268,7 @@ impl Shared {
         // The tokens come first, because new registrations are written at once.
         let former_tokens = self.cluster.tokens().subscribe().borrow().clone();
         self.cluster.tokens().configure(tokens).await;
-        if let Err(error) = self.registrations.reload_for(services, checks, local, &node_meta, cause).await {
+        if let Err(error) = self.registrations.reload(services, checks, local, &node_meta, cause).await {
             self.cluster.tokens().configure(former_tokens).await;
             return Err(error.to_string());
         }

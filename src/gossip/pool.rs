@@ -38,18 +38,11 @@ const REQUESTS_MAX: usize = 256;
 impl Pool {
     /// Binds the sockets and starts the pool's task, which runs until the pool is stopped or left. The task has a
     /// thread of its own, so that a busy agent still responds to probes.
+    /// `control` is applied before the first packet.
     ///
     /// # Errors
     /// If the address is in use or the keyring cannot be loaded.
     pub fn start(
-        settings: Settings,
-        stop: CancellationToken,
-    ) -> Result<(Pool, JoinHandle<EndReason>), StartError> {
-        Pool::start_with(settings, None, stop)
-    }
-
-    /// Works like [`Pool::start`], and applies `control` before the first packet.
-    pub fn start_with(
         settings: Settings,
         control: Option<Control>,
         stop: CancellationToken,

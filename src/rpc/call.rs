@@ -204,7 +204,8 @@ impl Client {
     }
 
     /// Lets calls wait longer for a silent server during the next `time`. A postponed handshake has the same effect.
-    pub fn expect_slow_servers(&self, time: Duration) {
+    #[cfg(test)]
+    pub(crate) fn expect_slow_servers(&self, time: Duration) {
         self.shared.dialer.redial().slow_until = Some(Instant::now() + time);
     }
 

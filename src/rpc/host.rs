@@ -1,9 +1,6 @@
 //! The requests of invited hosts. They are sent on connections for enrollment, which need no certificate.
 
-use std::{
-    collections::BTreeSet,
-    net::{IpAddr, SocketAddr},
-};
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;

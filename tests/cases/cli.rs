@@ -157,7 +157,7 @@ fn acl() {
     let (http, _backend) =
         runtime.block_on(async {
             let backend = crate::http::backend::Backend::with_acls().await;
-            let server = Server::bind(&[([127, 0, 0, 1], 0).into()]).unwrap();
+            let server = Server::bind(&[([127, 0, 0, 1], 0).into()], Vec::new()).unwrap();
             let http = server.addrs()[0];
             tokio::spawn(server.run(backend.api(
                 Arc::new(arc_swap::ArcSwap::from_pointee(Settings::default())),

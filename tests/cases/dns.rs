@@ -792,7 +792,7 @@ impl Servers {
         let (stop, mut tasks) = (CancellationToken::new(), tokio::task::JoinSet::new());
         let mut bind = |udp_batch, published: &Published, with: &dyn Fn(Server) -> Server| {
             let transports = TransportSettings::new(&Settings { udp_batch, ..Settings::default() });
-            let server = Server::bind(&[([127, 0, 0, 1], 0).into()], &transports).unwrap();
+            let server = Server::bind(&[([127, 0, 0, 1], 0).into()],Default::default(),  &transports).unwrap();
             let addr = server.addrs()[0];
             let (published, stop) = (published.clone(), stop.clone());
             let server = with(server);
@@ -1090,7 +1090,7 @@ async fn names_of_an_unreachable_datacenter_are_answered_from_its_replica() {
             ..Published::default()
         };
         let transports = TransportSettings::new(&Settings::default());
-        let server = Server::bind(&[([127, 0, 0, 1], 0).into()], &transports).unwrap();
+        let server = Server::bind(&[([127, 0, 0, 1], 0).into()],Default::default(),  &transports).unwrap();
         let (address, forwarder) = (server.addrs()[0], Arc::new(Unreachable(error)));
         let forwarded = ForwardHandler::new(published.clone(), forwarder.clone());
         let (server, stop) = (server.with_datacenter_forwarder(forwarder), stop.clone());
@@ -1170,7 +1170,7 @@ async fn tokens_determine_the_responses_to_forwarded_and_prepared_queries() {
     let (stop, mut tasks) = (CancellationToken::new(), tokio::task::JoinSet::new());
     for (agent, published) in [("server", published), ("client agent", replica)] {
         let transports = TransportSettings::new(&Settings::default());
-        let server = Server::bind(&[([127, 0, 0, 1], 0).into()], &transports).unwrap();
+        let server = Server::bind(&[([127, 0, 0, 1], 0).into()],Default::default(),  &transports).unwrap();
         let (address, stop) = (server.addrs()[0], stop.clone());
         let server = match agent {
             "server" => server.with_datacenter_forwarder(Arc::new(NoServer)),

@@ -60,7 +60,7 @@ impl Running {
     }
 
     fn with_backend(settings: Settings, backend: Backend) -> Running {
-        let server = Server::bind(&[([127, 0, 0, 1], 0).into()]).unwrap();
+        let server = Server::bind(&[([127, 0, 0, 1], 0).into()], Vec::new()).unwrap();
         let counters = server.counters().clone();
         let (addr, shutdown) = (server.addrs()[0], CancellationToken::new());
         let settings = Arc::new(ArcSwap::from_pointee(settings));
@@ -491,9 +491,9 @@ async fn requests_wait_for_a_leader() {
 
 #[test]
 fn bind_error_names_the_port_and_its_setting() {
-    let first = Server::bind(&[([127, 0, 0, 1], 0).into()]).unwrap();
+    let first = Server::bind(&[([127, 0, 0, 1], 0).into()], Vec::new()).unwrap();
     let taken = first.addrs()[0];
-    let error = Server::bind(&[taken]).map(drop).unwrap_err().to_string();
+    let error = Server::bind(&[taken], Vec::new()).map(drop).unwrap_err().to_string();
     for part in [taken.to_string().as_str(), "ports.http", "-http-port"] {
         assert!(error.contains(part), "{error}");
     }

@@ -63,7 +63,7 @@ impl Running {
         let udp_threads = NonZeroUsize::new(2).unwrap();
         let transports =
             TransportSettings { udp_batch, udp_threads, tcp, ..TransportSettings::new(&settings) };
-        let server = Server::bind(&[bound.parse().unwrap()], &transports).unwrap();
+        let server = Server::bind(&[bound.parse().unwrap()],Default::default(),  &transports).unwrap();
         let settings = Arc::new(ArcSwap::from_pointee(settings));
         let published = Published { settings: settings.clone(), ..published() };
         let (addr, shutdown) = (server.addrs()[0], CancellationToken::new());

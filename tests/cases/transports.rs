@@ -68,7 +68,7 @@ async fn server_can_listen_on_ipv6() {
     for batch in [true, false] {
         for bound in ["[::1]:0", "[::]:0"] {
             let server = Server::bind(
-                &[bound.parse().unwrap()],
+                &[bound.parse().unwrap()],Default::default(), 
                 &TransportSettings { udp_batch: batch, ..transports() },
             )
             .unwrap();
@@ -94,9 +94,9 @@ fn ipv4_and_ipv6_wildcards_can_use_the_same_port() {
     }
     // Another test may use the free port before this one binds it, so there are several attempts.
     let both = (0..20).any(|_| {
-        let port = Server::bind(&["0.0.0.0:0".parse().unwrap()], &transports()).unwrap().addrs()[0].port();
+        let port = Server::bind(&["0.0.0.0:0".parse().unwrap()],Default::default(),  &transports()).unwrap().addrs()[0].port();
         let wildcards = [(Ipv4Addr::UNSPECIFIED, port).into(), (Ipv6Addr::UNSPECIFIED, port).into()];
-        Server::bind(&wildcards, &transports()).is_ok_and(|server| server.addrs() == wildcards)
+        Server::bind(&wildcards,Default::default(),  &transports()).is_ok_and(|server| server.addrs() == wildcards)
     });
     assert!(both);
 }
@@ -108,7 +108,7 @@ async fn server_can_have_several_listeners() {
     if std::net::UdpSocket::bind("[::1]:0").is_ok() {
         asked.push("[::1]:0".parse().unwrap());
     }
-    let server = Server::bind(&asked, &transports()).unwrap();
+    let server = Server::bind(&asked,Default::default(),  &transports()).unwrap();
     let addrs = server.addrs().to_vec();
     assert_eq!(addrs.len(), asked.len());
     let running = Running::run(server);
@@ -139,7 +139,7 @@ async fn inherited_sockets_are_used_and_stay_open() {
             let handed =
                 InheritedSockets { udp: vec![udp.try_clone().unwrap()], tcp: vec![tcp.try_clone().unwrap()] };
             let transports = TransportSettings { udp_batch: batch, ..transports() };
-            let running = Running::run(Server::bind_with_sockets(&[addr], handed, &transports).unwrap());
+            let running = Running::run(Server::bind(&[addr], handed, &transports).unwrap());
             for id in 0..50 {
                 let packet = query_packet(id, "web.service.consul", A);
                 assert_eq!(ask_udp(to, &packet).await, expected(&packet, Transport::Udp), "{bound} {batch}");
@@ -157,7 +157,7 @@ async fn inherited_sockets_are_used_and_stay_open() {
         // A program that another test is just starting can still have a copy of that socket.
         let bind = async || {
             let alone = InheritedSockets { udp: vec![udp.try_clone().unwrap()], tcp: Vec::new() };
-            Server::bind_with_sockets(&[addr], alone, &transports()).ok()
+            Server::bind(&[addr], alone, &transports()).ok()
         };
         let running = Running::run(crate::support::wait_async("the free port", bind).await);
         let packet = query_packet(7, "web.service.consul", A);
@@ -374,18 +374,18 @@ async fn connections_are_limited_in_total_and_per_client() {
 
 #[tokio::test]
 async fn error_for_a_used_port_names_the_settings() {
-    let first = Server::bind(&[SEPARATE.parse().unwrap()], &transports()).unwrap();
+    let first = Server::bind(&[SEPARATE.parse().unwrap()],Default::default(),  &transports()).unwrap();
     let taken = first.addrs()[0];
-    let error = Server::bind(&[taken], &transports()).err().unwrap().to_string();
+    let error = Server::bind(&[taken],Default::default(),  &transports()).err().unwrap().to_string();
     for word in [&format!("TCP {taken}"), "in use", "`ports.dns`", "-dns-port", "`lictor.dns.listen`"] {
         assert!(error.contains(word), "{word} in: {error}");
     }
     drop(first);
     let other = std::net::UdpSocket::bind(taken).unwrap();
-    let error = Server::bind(&[taken], &transports()).err().unwrap().to_string();
+    let error = Server::bind(&[taken],Default::default(),  &transports()).err().unwrap().to_string();
     assert!(error.contains(&format!("UDP {taken}")), "{error}");
     drop(other);
-    Server::bind(&[taken], &transports()).expect("a failed bind closes its sockets");
+    Server::bind(&[taken],Default::default(),  &transports()).expect("a failed bind closes its sockets");
 }
 
 /// Afterwards, a socket without SO_REUSEPORT can be bound. This shows that all threads have closed their sockets.
@@ -445,7 +445,7 @@ struct Running {
 
 impl Running {
     fn start(bound: &str, transports: TransportSettings) -> Running {
-        Running::run(Server::bind(&[bound.parse().unwrap()], &transports).unwrap())
+        Running::run(Server::bind(&[bound.parse().unwrap()],Default::default(),  &transports).unwrap())
     }
 
     fn run(server: Server) -> Running {

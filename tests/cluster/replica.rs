@@ -234,7 +234,7 @@ impl Replicas {
             };
             let nodes = NodeCache::new(client.clone(), &node, Default::default());
             let replica = runtime.block_on(Replica::open(settings, client, Default::default(), Some(nodes)));
-            runtime.spawn(replica.clone().run(stop.clone()));
+            runtime.spawn(replica.clone().run(Default::default(), stop.clone()));
             replica
         };
         Replicas { all: (0..count).map(start).collect(), runtime, stop }

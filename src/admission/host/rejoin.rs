@@ -30,9 +30,7 @@ use lictor_io::{
     clock,
     net::Stream,
 };
-use lictor_rpc::{
-    ConnectError, Connector, HostStatus, NoSecrets, SecretsConnection, SecretsRequest, SecretsResponse,
-};
+use lictor_rpc::{ConnectError, Connector, HostStatus, NoSecrets, SecretsConnection, SecretsRequest};
 
 /// The host that is to move.
 pub struct Mover<'a> {

@@ -19,7 +19,6 @@ use crate::{
         https,
         join::{self, Candidate, JoinError, Situation},
         place::Position,
-        remove::removed_servers,
         sign::{Claim, SignError},
         standing::Finding,
     },

@@ -60,7 +60,7 @@ pub struct MemberCounters {
     pub events_lost: Counter,
 }
 
-/// A function that works like [`Pool::start_with`].
+/// A function that works like [`Pool::start`].
 pub type StartPool = dyn Fn(
         gossip::PoolSettings,
         Option<gossip::Control>,

@@ -102,16 +102,16 @@ pub fn start(
     (settings.encryption.keyring, settings.journal) = (keyring, journal);
     let flags =
         "-serf-wan-bind or -serf-wan-port, or disable the gossip between datacenters with -serf-wan-port=-1";
-    let (pool, task) =
-        match Pool::start_with(settings, keeper.and_then(|keeper| keeper.control(Kind::Wan)), stop) {
-            // Earlier versions did not use this port, so several servers on one host may have the same.
-            Err(StartError::Bind(refusal)) if !has_joins && !is_shortage(&refusal.error) => {
-                let error = membership::explain_start_error(&refusal.into(), flags);
-                tracing::warn!(error, "this server runs without the gossip between datacenters");
-                return Ok(None);
-            }
-            started => started.map_err(|error| membership::explain_start_error(&error, flags))?,
-        };
+    let (pool, task) = match Pool::start(settings, keeper.and_then(|keeper| keeper.control(Kind::Wan)), stop)
+    {
+        // Earlier versions did not use this port, so several servers on one host may have the same.
+        Err(StartError::Bind(refusal)) if !has_joins && !is_shortage(&refusal.error) => {
+            let error = membership::explain_start_error(&refusal.into(), flags);
+            tracing::warn!(error, "this server runs without the gossip between datacenters");
+            return Ok(None);
+        }
+        started => started.map_err(|error| membership::explain_start_error(&error, flags))?,
+    };
     let may_join = keeper.map(|keeper| keeper.may_join.clone());
     let has_mesh_primary = mesh.is_enabled && !mesh.primary_datacenter.is_empty();
     let wan = Wan {
@@ -332,7 +332,7 @@ impl Wan {
                     );
                 }
             }
-            datacenters.update_with_ids(&servers, &datacenter_ids(&known));
+            datacenters.update(&servers, &datacenter_ids(&known));
             self.remove_stopped_servers(&known, raft).await;
             let removal = async {
                 while removed_datacenters(&raft.catalog()) == removed {

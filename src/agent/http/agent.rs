@@ -68,13 +68,9 @@ impl Agent for Shared {
         self.settings.kubernetes_notes.of_service(service)
     }
 
-    fn reload(&self) -> Pending<'_, Result<(), String>> {
-        Agent::reload_for(self, Cause::default())
-    }
-
-    fn reload_for(&self, cause: Cause) -> Pending<'_, Result<(), String>> {
+    fn reload(&self, cause: Cause) -> Pending<'_, Result<(), String>> {
         Box::pin(async move {
-            Shared::reload_for(self, cause).await?;
+            Shared::reload(self, cause).await?;
             self.registrations.wait_for_sync().await;
             self.registrations.repeat_refused().await;
             Ok(())

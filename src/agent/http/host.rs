@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use lictor_io::{clock, host::system_file};
-use procfs::{CpuInfo, Current, Meminfo, Uptime, boot_time_secs, process::all_processes};
 use nix::sys::statvfs::statvfs;
+use procfs::{CpuInfo, Current, Meminfo, Uptime, boot_time_secs, process::all_processes};
 use serde_json::{Map, Value, json};
 
 /// Returns the description as JSON. This reads files, so call it on a blocking thread.

@@ -10,7 +10,6 @@ use super::{
     times::Secs,
 };
 use lictor_catalog::fold_key;
-use lictor_cluster::Cluster;
 use lictor_io::{
     driver::Driver,
     mutex::lock,

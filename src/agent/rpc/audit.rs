@@ -171,7 +171,7 @@ impl Handler for AuditedHandler {
     }
 
     fn http(self: Arc<Self>, request: HttpRequest, body: Pieces) -> Response<(HttpResponse, Pieces)> {
-        Box::pin(async move { self.inner.http.answer_from(self.peer, request, body).await })
+        Box::pin(async move { self.inner.http.answer(self.peer, request, body).await })
     }
 
     fn is_quick(&self, request: &HttpRequest) -> bool {

@@ -76,7 +76,7 @@ impl rpc::Handler for RpcHandler {
         request: HttpRequest,
         body: Pieces,
     ) -> Pending<Result<(HttpResponse, Pieces), Failure>> {
-        Box::pin(async move { self.http.answer(request, body).await })
+        Box::pin(async move { self.http.answer(None, request, body).await })
     }
 
     fn is_quick(&self, request: &HttpRequest) -> bool {

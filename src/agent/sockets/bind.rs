@@ -40,10 +40,10 @@ impl Listeners {
             tracing::warn!("ignoring the DNS address {addr}, because {wildcard} includes it");
         }
         let transports = dns::TransportSettings::new(&settings.reloadable.dns);
-        let dns = dns::Server::bind_with_sockets(&listeners.addrs, activation.dns, &transports)
+        let dns = dns::Server::bind(&listeners.addrs, activation.dns, &transports)
             .and_then(|server| server.with_tls(&settings.dns_tls_addrs, tls.clone()));
         let grpc_addrs = if settings.is_grpc_tls_default { &[] } else { &settings.grpc_tls_addrs[..] };
-        let http = http::Server::bind_with_inherited(&http_addrs, activation.http)
+        let http = http::Server::bind(&http_addrs, activation.http)
             .and_then(|server| server.with_https(&https_addrs, activation.https, tls.clone()))
             .and_then(|server| Ok((server, GrpcServer::bind(grpc_addrs, tls.clone())?)))
             .map_err(|error| format!("{error}{}", port_conflict::explain(&error.source, "TCP", error.addr)));

@@ -56,7 +56,8 @@ pub fn predict(addr: SocketAddr) -> Option<String> {
 
 /// Returns the processes whose sockets conflict with one at `addr`.
 pub fn holders(protocol: &str, addr: SocketAddr) -> Vec<Holder> {
-    let sockets = if protocol == "TCP" { Vec::from_iter(socket_table::tcp()) } else { socket_table::udp().collect() };
+    let sockets =
+        if protocol == "TCP" { Vec::from_iter(socket_table::tcp()) } else { socket_table::udp().collect() };
     let conflicting = sockets.iter().filter(|entry| entry.listens && conflicts(entry.local, addr));
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let mut found: Vec<Holder> = Vec::new();

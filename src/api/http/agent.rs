@@ -68,12 +68,7 @@ pub trait Agent: Send + Sync + 'static {
     }
 
     /// Reloads the configuration. If it has an error, nothing changes.
-    fn reload(&self) -> Pending<'_, Result<(), String>>;
-
-    /// Works like [`Agent::reload`], for the request of a client.
-    fn reload_for(&self, _cause: Cause) -> Pending<'_, Result<(), String>> {
-        self.reload()
-    }
+    fn reload(&self, cause: Cause) -> Pending<'_, Result<(), String>>;
 
     /// Returns the configuration files that were added, written or deleted since the agent loaded them.
     fn unloaded_files(&self) -> Pending<'_, Vec<String>> {

@@ -57,7 +57,7 @@ pub use health_history::{
 pub use listeners::{CertificateStatus, Listener, Listeners, Protection};
 pub use page::{PATH as PAGE_PATH, PageFiles};
 pub use request::Api;
-pub use response::proxy::{Key, PROXY, Shape, decode_proxy, stored_proxy};
+pub use response::proxy::{Key, PROXY, Shape, stored_proxy};
 pub use routing::route_table::clean as clean_path;
 pub use settings::{Limits, Mode, Rates, Settings, UnixSocket, response_header};
 pub use transport::serve::{BindError, Server, UnixError, bind_all};

@@ -241,14 +241,6 @@ impl Catalog {
         self.hosts(datacenter).any(|(_, host)| host.is_server)
     }
 
-    /// Returns the names of the datacenters with hosts that were not removed, without visiting each host.
-    pub fn invited_datacenters(&self) -> impl Iterator<Item = &Text> {
-        let hosts = &self.acls.tokens.lookups.by_host;
-        let first_after =
-            |name: &Text| hosts.get_next(&(format!("{name}\0").into(), Text::default(), Uuid::nil()));
-        std::iter::successors(hosts.get_min(), move |(name, ..)| first_after(name)).map(|(name, ..)| name)
-    }
-
     /// Returns the accessor IDs of the tokens of removed hosts.
     pub fn removed_hosts(&self) -> &imbl::OrdSet<Uuid> {
         &self.acls.tokens.lookups.of_removed_hosts

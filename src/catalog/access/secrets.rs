@@ -191,11 +191,6 @@ impl Catalog {
         self.acls.tokens.lookups.of_servers.iter().filter_map(|id| self.token(*id)?.host.as_deref())
     }
 
-    /// Returns whether any host has registered a key. Servers with 0.1.0 cannot read the Raft log from then on.
-    pub fn has_host_keys(&self) -> bool {
-        self.all_hosts().any(|(_, host)| host.agent.is_some())
-    }
-
     /// Returns whether this snapshot may have secrets that a rotation in `current` has ended.
     pub(crate) fn has_replaced_secrets(&self, current: &Catalog) -> bool {
         let (own, latest) = (self.rotation(), current.rotation());

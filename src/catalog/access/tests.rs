@@ -5,7 +5,7 @@ mod templated;
 
 use super::*;
 use crate::{
-    Answer, Command, Mismatch, Refusal, Restore, Table, Text, Topic,
+    Answer, Command, Mismatch, Refusal, Table, Text, Topic,
     acl::{Authorizer, Builtin, DefaultPolicy, Operation, Resource, Right},
 };
 
@@ -476,17 +476,6 @@ fn old_servers_receive_no_acl_commands() {
     let acls = Acls::new();
     assert!(acls.0.has_acls() && !Catalog::default().has_acls());
     assert!(acls.0.row_keys().next().is_none(), "replicas on client agents contain no tokens");
-}
-
-#[test]
-fn commands_that_write_acls_are_recognized() {
-    let restore = |rows: Vec<Row>| Command::Restore(Restore::Rows { id: id(1), rows: rows.into() });
-    let rows: Vec<Row> = Acls::new().0.rows().collect();
-    let nested = Row::Staged { id: id(1), rows: rows.clone().into() };
-    assert!(Command::Acl(AclWrite::prepare(NOW)).writes_acls());
-    assert!(restore(rows).writes_acls() && restore(vec![nested]).writes_acls());
-    assert!(!restore(Catalog::default().rows().collect()).writes_acls());
-    assert!(!Command::SetDatacenterId(id(1)).writes_acls());
 }
 
 #[test]

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::{restore::Restore, write::Write};
 use crate::{
     AclRefusal, AclWrite, AnyRecord, Blob, Catalog, Check, EntryWrite, HostWrite, Key, KvWrite, Node,
-    NodeCoordinate, NodeEntry, Op, OpError, OpResult, OwnedRight, Ports, QueryWrite, RecordKey, Row, RowKey,
+    NodeCoordinate, NodeEntry, Op, OpError, OpResult, OwnedRight, QueryWrite, RecordKey, Row, RowKey,
     Service, SessionWrite, SetAutopilot, SetCa, Status, Table, Text, VirtualRange, ZoneWrite, check_meta,
     config_entry::IntentionWrite, fold, fold_key, table::newest_version,
 };
@@ -303,17 +303,6 @@ impl Command {
     /// Returns the command itself, or the one in [`Command::Permitted`].
     pub fn without_rights(&self) -> &Command {
         if let Command::Permitted { command, .. } = self { command } else { self }
-    }
-
-    /// Returns whether the command writes tokens, policies or similar objects, or claims that its client has some
-    /// rights. Only a server that has checked the rights of the client may propose it, so servers do not accept it from
-    /// other agents.
-    pub fn writes_acls(&self) -> bool {
-        match self {
-            Command::Acl(_) | Command::Host(_) | Command::Federation(_) | Command::Permitted { .. } => true,
-            Command::Restore(Restore::Rows { rows, .. }) => rows.iter().any(Row::has_acls),
-            _ => false,
-        }
     }
 }
 

@@ -85,12 +85,6 @@ impl View {
         instances.filter(|instance| self.has_instance(instance))
     }
 
-    /// Returns whether `instances` returns all instances of this service.
-    pub fn has_whole_service(&self, service: &ServiceEntry) -> bool {
-        let Some(authorization) = &self.authorization else { return true };
-        authorization.may_read_services() || service.instances().all(|instance| self.has_instance(instance))
-    }
-
     /// Returns a node with the services and checks that the caller may read. A caller that may write a node may read
     /// all of it, because its agent must compare its registrations with the catalog. `None` if the caller may not read
     /// the node.

@@ -40,11 +40,8 @@ fn commands_without_their_named_ports_have_their_earlier_versions() {
         let permitted = Command::Permitted { command: register(web.clone()).into(), rights: Vec::new() };
         [register(web), Command::Txn(vec![set]), permitted]
     };
-    let mut newest = commands(true);
-    assert_eq!(newest.each_ref().map(Command::version), [7; 3]);
-    newest.iter_mut().for_each(Command::remove_named_ports);
-    assert_eq!(newest, commands(false));
-    assert_eq!(newest.each_ref().map(Command::version), [1, 2, 4]);
+    assert_eq!(commands(true).each_ref().map(Command::version), [7; 3]);
+    assert_eq!(commands(false).each_ref().map(Command::version), [1, 2, 4]);
 }
 
 #[test]

@@ -62,17 +62,8 @@ enum Outcome {
 impl HttpProbe<'_> {
     /// Sends the request and follows redirects. If the timeout expires while the body arrives, the status
     /// code and the received part of the body count.
+    /// With `container_port`, a redirect to another address or port is critical.
     pub fn run<'a>(
-        &'a self,
-        trust: &'a Trust,
-        limit: Duration,
-        output_bytes_max: usize,
-    ) -> BoxFuture<'a, ProbeResult> {
-        self.run_within(None, trust, limit, output_bytes_max)
-    }
-
-    /// Works like [`HttpProbe::run`]. With `container_port`, a redirect to another address or port is critical.
-    pub(super) fn run_within<'a>(
         &'a self,
         container_port: Option<u16>,
         trust: &'a Trust,

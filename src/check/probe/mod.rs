@@ -86,7 +86,7 @@ pub async fn run_probe(
         Kind::Http { url, method, header, body, follow_redirects, tls } => {
             let probe =
                 http::HttpProbe { url, method, header, body, follow_redirects: *follow_redirects, tls };
-            probe.run_within(definition.container_port, trust, limit, output_bytes_max).await
+            probe.run(definition.container_port, trust, limit, output_bytes_max).await
         }
         Kind::Tcp { address, tls } => tcp::run_probe(address, tls.as_ref(), trust, limit).await,
         Kind::Udp { address } => udp::run_probe(address, limit).await,

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::{
     child::{Child, Input, Interrupt},
-    client::{Client, ClientError, Request, Response, if_found, next_index},
+    client::{Client, ClientError, Request, Response, next_index},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     kv,

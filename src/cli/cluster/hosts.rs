@@ -9,8 +9,8 @@ use serde_json::json;
 
 use super::invite::{allowed_services, datacenters, service_names};
 use crate::{
-    client::{Client, Request, if_found},
-    failure::{Failure, Outcome},
+    client::{Client, Request},
+    failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, print, print_error, print_json, table},
 };
 use lictor_catalog::check_host_name;

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::{
-    client::{Client, ClientError, Request, Response, if_found},
+    client::{Client, ClientError, Request, Response},
     failure::{Failure, Outcome, ResultExt},
     flags::{check_output, parse_duration},
     output::{OutputFormat, count, print, print_error, print_serialized, table},

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::{
-    client::{Client, ClientError, Request},
-    failure::{Failure, Outcome, ResultExt},
+    client::{Client, Request},
+    failure::{Outcome, ResultExt},
     output::{OutputFormat, print, print_error, print_json},
 };
 use lictor_catalog::Network;

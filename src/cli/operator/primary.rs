@@ -6,7 +6,7 @@ use clap::Args;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    client::{Client, Request, if_found},
+    client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::duration_text,
     output::{OutputFormat, print, print_error, print_serialized, table},

@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::{consul_folder, restore_report};
 use crate::{
-    client::{Client, ClientError, Request},
+    client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{OutputFormat, Progress, print, print_error, print_json, wide_table},

@@ -80,7 +80,7 @@ impl ClientAgent {
         tasks: &mut JoinSet<()>,
         stop: &CancellationToken,
     ) {
-        tasks.spawn_boxed(self.replica.clone().run_supervised(supervisor.clone(), stop.clone()));
+        tasks.spawn_boxed(self.replica.clone().run(supervisor.clone(), stop.clone()));
         spawn_until(tasks, stop, self.clone().watch_server());
     }
 

@@ -266,13 +266,9 @@ impl Datacenters {
     }
 
     /// Replaces the servers of all other datacenters. Connections to servers that remain stay open.
-    pub fn update(&self, servers: &[RemoteServer]) {
-        self.update_with_ids(servers, &BTreeMap::new());
-    }
-
-    /// Works like [`Datacenters::update`]. `ids` has the ID that gossip shows for each datacenter. A server with another
-    /// ID is not used, because it may have the address of a former server before gossip has noticed the change.
-    pub fn update_with_ids(&self, servers: &[RemoteServer], ids: &BTreeMap<Text, ServerIdentity>) {
+    /// `ids` has the ID that gossip shows for each datacenter. A server with another ID is not used, because it may have the
+    /// address of a former server before gossip has noticed the change.
+    pub fn update(&self, servers: &[RemoteServer], ids: &BTreeMap<Text, ServerIdentity>) {
         let mut by_datacenter = BTreeMap::<&Text, Vec<&RemoteServer>>::new();
         for server in servers {
             by_datacenter.entry(&server.datacenter).or_default().push(server);

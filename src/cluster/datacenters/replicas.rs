@@ -215,7 +215,7 @@ impl DatacenterReplicas {
         };
         let replica = Replica::open(settings, datacenter.rpc().clone(), self.token.clone(), None).await;
         let stop = CancellationToken::new();
-        let task = spawn(replica.clone().run_supervised(self.supervisor.clone(), stop.clone()));
+        let task = spawn(replica.clone().run(self.supervisor.clone(), stop.clone()));
         self.datacenters.set_replica(&datacenter, Some(replica.clone()));
         self.running.insert(name, Running { datacenter, replica, task, stop });
     }

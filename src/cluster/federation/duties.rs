@@ -15,7 +15,7 @@ use lictor_catalog::{
 };
 use lictor_io::{
     mutex::lock,
-    pace::{SLOW, STEADY, poll},
+    pace::{SLOW, STEADY},
     problems::Code,
     random,
 };

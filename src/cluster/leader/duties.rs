@@ -158,7 +158,7 @@ impl Duties {
                         }
                     }
                     Role::Leader { term } => {
-                        let term = Term::supervised(raft.clone(), term, self.supervisor.clone())
+                        let term = Term::new(raft.clone(), term, self.supervisor.clone())
                             .with_date(self.date.clone())
                             .with_events(self.write_events.clone());
                         self.lead(&raft, &term, &members, &ready, &ended).await;

@@ -27,12 +27,8 @@ pub struct Term {
 }
 
 impl Term {
-    pub fn new(raft: Raft, number: u64) -> Term {
-        Term::supervised(raft, number, Supervisor::default())
-    }
-
     /// Returns the leadership for the duties, which repeat what fails.
-    pub fn supervised(raft: Raft, number: u64, supervisor: Supervisor) -> Term {
+    pub fn new(raft: Raft, number: u64, supervisor: Supervisor) -> Term {
         Term {
             raft,
             number,
@@ -68,7 +64,7 @@ impl Term {
     /// Returns the current leadership. `None` if this server does not lead.
     pub fn current(raft: &Raft) -> Option<Term> {
         match *raft.leadership().borrow() {
-            Leadership::Leads { term } => Some(Term::new(raft.clone(), term)),
+            Leadership::Leads { term } => Some(Term::new(raft.clone(), term, Supervisor::default())),
             _ => None,
         }
     }

@@ -9,11 +9,7 @@ use crate::clock::unix_nanos;
 use lictor_catalog::{
     AclRefusal, AclWrite, Bootstrap, Command, Refusal, Reply, Secret, Subscribe, Table, Topic, changes_of,
 };
-use lictor_io::{
-    driver::Run,
-    pace::{QUICK, STEADY},
-    random,
-};
+use lictor_io::{driver::Run, pace::STEADY, random};
 use lictor_raft::ProposeError;
 
 /// Maximum time until the clock is read again, because it can jump.

@@ -148,11 +148,7 @@ impl Registrations {
     }
 
     /// Applies new settings. `node_meta` is the metadata of the node from the configuration.
-    pub fn set(&self, settings: Settings, node_meta: &[(String, String)]) {
-        self.set_for(settings, node_meta, Cause::default());
-    }
-
-    fn set_for(&self, settings: Settings, node_meta: &[(String, String)], cause: Cause) {
+    pub fn set(&self, settings: Settings, node_meta: &[(String, String)], cause: Cause) {
         let every_agent = [
             ("consul-network-segment", ""),
             (crate::agent_node::VERSION_META, COMPATIBLE_VERSION),
@@ -298,12 +294,7 @@ impl Registrations {
     }
 
     /// Applies a change, and returns once it has been written to the catalog, or that write has failed.
-    pub async fn change(&self, change: Change) -> Result<(), ChangeError> {
-        self.change_for(change, Cause::default()).await
-    }
-
-    /// Works like [`Registrations::change`], for the request of a client.
-    pub async fn change_for(&self, change: Change, cause: Cause) -> Result<(), ChangeError> {
+    pub async fn change(&self, change: Change, cause: Cause) -> Result<(), ChangeError> {
         self.apply(change, cause).await?;
         self.wait_for_sync().await;
         Ok(())
@@ -337,22 +328,11 @@ impl Registrations {
         checks: Vec<Definition>,
         settings: Settings,
         node_meta: &'a [(String, String)],
-    ) -> BoxFuture<'a, Result<(), ChangeError>> {
-        self.reload_for(services, checks, settings, node_meta, Cause::default())
-    }
-
-    /// Works like [`Registrations::reload`], for the request of a client.
-    pub fn reload_for<'a>(
-        &'a self,
-        services: Vec<ServiceDefinition>,
-        checks: Vec<Definition>,
-        settings: Settings,
-        node_meta: &'a [(String, String)],
         cause: Cause,
     ) -> BoxFuture<'a, Result<(), ChangeError>> {
         Box::pin(async move {
             self.apply(Change::Reload { services, checks }, cause).await?;
-            self.set_for(settings, node_meta, cause);
+            self.set(settings, node_meta, cause);
             Ok(())
         })
     }
@@ -368,17 +348,6 @@ impl Registrations {
     /// Sets the status and output of a check that has a TTL. Other checks cannot be set. If `owner` is given, the check
     /// must still belong to it.
     pub async fn update_check(
-        &self,
-        id: &str,
-        status: Status,
-        output: &str,
-        owner: Option<&Owner>,
-    ) -> Result<(), ChangeError> {
-        self.update_check_for(id, status, output, owner, Cause::default()).await
-    }
-
-    /// Works like [`Registrations::update_check`], for the request of a client.
-    pub async fn update_check_for(
         &self,
         id: &str,
         status: Status,

@@ -292,11 +292,7 @@ impl Replica {
     }
 
     /// Receives changes until `stop`, and stores the replica regularly and at the end.
-    pub async fn run(self, stop: CancellationToken) {
-        self.run_supervised(Supervisor::default(), stop).await;
-    }
-
-    pub(crate) async fn run_supervised(self, supervisor: Supervisor, stop: CancellationToken) {
+    pub async fn run(self, supervisor: Supervisor, stop: CancellationToken) {
         let saves = supervisor.job(Code::ReplicaNotSaved);
         if self.0.settings.bytes_max > 0 {
             self.use_stored();

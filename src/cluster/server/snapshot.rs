@@ -9,10 +9,13 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
-use tokio::sync::{
-    OwnedSemaphorePermit, Semaphore,
-    mpsc::{self, error::SendTimeoutError},
-    watch,
+use tokio::{
+    sync::{
+        OwnedSemaphorePermit, Semaphore,
+        mpsc::{self, error::SendTimeoutError},
+        watch,
+    },
+    time::timeout,
 };
 use tokio_util::task::TaskTracker;
 
@@ -61,6 +64,8 @@ const PIECES_MAX: usize = 8;
 const PIECE_BYTES: usize = 64 << 10;
 /// Timeout for the client to read the next piece. Then the next request can start.
 const SEND_WAIT: Duration = Duration::from_secs(30);
+/// Timeout for a new leader to learn the versions of the servers. Then a restore fails.
+const VERSIONS_WAIT: Duration = Duration::from_secs(10);
 
 impl Default for SnapshotTasks {
     fn default() -> Self {
@@ -156,8 +161,7 @@ impl SnapshotTasks {
 
     async fn plan(&self, raft: &Raft, order: Order, snapshot: Catalog) -> Result<Plan, Failure> {
         // Otherwise only the last step would fail, after the log has taken all rows.
-        let is_supported =
-            timeout(self.rpc.leader_wait(), raft.wait_for_command_version(RestoreRule::VERSION));
+        let is_supported = timeout(VERSIONS_WAIT, raft.wait_for_command_version(RestoreRule::VERSION));
         is_supported.await.map_err(|_| WriteError::from(ProposeError::Unsupported))?;
         let current = raft.catalog();
         let now = unix_nanos().unwrap_or(0);

@@ -141,7 +141,9 @@ impl TryFrom<Value> for Item {
             Value::F64(number) => Item::Float(number),
             Value::String(text) => Item::Bytes(text.into_bytes()),
             Value::Binary(bytes) => Item::Bytes(bytes),
-            Value::Array(values) => Item::List(values.into_iter().map(Item::try_from).collect::<Result<_, _>>()?),
+            Value::Array(values) => {
+                Item::List(values.into_iter().map(Item::try_from).collect::<Result<_, _>>()?)
+            }
             Value::Map(members) => Item::Map(members.into_iter().map(member).collect::<Result<_, _>>()?),
             Value::Ext(kind, _) => return Err(PackedError::Extension(kind)),
         })

@@ -63,18 +63,8 @@ pub fn subject(view: &View, forwarding: Forwarding, query: &ExplainedQuery) -> O
 }
 
 /// Explains a response to a query. `reader` is the catalog as the reader of the explanation may read it.
+/// `gathered` is what other datacenters have sent for the query.
 pub fn explain(
-    view: &View,
-    forwarding: Forwarding,
-    reader: &Reader,
-    explained: &ExplainedQuery,
-    response: &[u8],
-) -> Explanation {
-    explain_with(view, (forwarding, Gathered::default()), reader, explained, response)
-}
-
-/// Does the same as [`explain`], with what other datacenters have sent for the query.
-pub(crate) fn explain_with(
     view: &View,
     (forwarding, gathered): (Forwarding, Gathered),
     reader: &Reader,

@@ -14,7 +14,7 @@ use tokio::{
 
 use super::{deferred::DeferredQueries, follow::EndpointFinder};
 use crate::{
-    explain::{ExplainedQuery, Explanation, Viewpoint, explain_with, subject, trace::Subject},
+    explain::{ExplainedQuery, Explanation, Viewpoint, explain, subject, trace::Subject},
     forward::NO_SERVER,
     outage::CatalogState,
     protocol::{Parsed, RESPONSE_BLOCK_BYTES, padding, wire},
@@ -130,19 +130,13 @@ impl HttpsQueries {
         subject(&snapshot.view(), self.deferred_queries.forwarding(), query)
     }
 
-    /// Answers a query, unless it has a response already, and explains the response. `reader` returns the current
-    /// catalog as the reader of the explanation may read it.
-    pub async fn explain(&self, query: ExplainedQuery, reader: impl Fn() -> catalog::View) -> Explanation {
-        self.explain_from(None, query, reader).await
-    }
-
     /// Explains the response to an SRV query of this agent itself. Returns `None` if the name is too long.
     pub fn examine(&self, name: &ServiceName, reader: catalog::View) -> BoxFuture<'_, Option<Explanation>> {
         let name = name.in_domain(&self.published.settings.load().domain);
         Box::pin(async move {
             let mut query = ExplainedQuery::new(&name, "SRV", [127, 0, 0, 1].into()).ok()?;
             query.response = self.respond_for(&query.packet, &query.client, None, Purpose::Examination).await;
-            Some(self.explain(query, || reader.clone()).await)
+            Some(self.explain(None, query, || reader.clone()).await)
         })
     }
 
@@ -199,8 +193,10 @@ impl HttpsQueries {
         Viewpoint::new(&self.published.settings.load(), service)
     }
 
-    /// Does the same as [`HttpsQueries::explain`]. `viewpoint` is set if another agent has sent the response.
-    pub async fn explain_from(
+    /// Answers a query, unless it has a response already, and explains the response. `reader` returns the current
+    /// catalog as the reader of the explanation may read it.
+    /// `viewpoint` is set if another agent has sent the response.
+    pub async fn explain(
         &self,
         viewpoint: Option<Viewpoint>,
         query: ExplainedQuery,
@@ -335,7 +331,7 @@ fn explain_response(
     query: &ExplainedQuery,
     response: &[u8],
 ) -> Explanation {
-    let explanation = explain_with(view, (forwarding, gathered), reader, query, response);
+    let explanation = explain(view, (forwarding, gathered), reader, query, response);
     let has_answered =
         |explanation: &Explanation| explanation.instances.iter().any(|instance| instance.answered);
     // A client agent runs the failover of a prepared query itself only if no server responds.
@@ -347,6 +343,6 @@ fn explain_response(
     // No server has responded, so the response comes from the replica.
     let view = View { state: CatalogState::Stale, ..*view };
     let of_replica =
-        explain_with(&view, (Forwarding::Failed(NO_SERVER), Gathered::default()), reader, query, response);
+        explain(&view, (Forwarding::Failed(NO_SERVER), Gathered::default()), reader, query, response);
     if explanation.has_reasons && !has_answered(&of_replica) { explanation } else { of_replica }
 }

@@ -116,14 +116,9 @@ impl TransportSettings {
 }
 
 impl Server {
-    /// Binds all addresses, or none. Port 0 means any port that is free for both UDP and TCP.
-    pub fn bind(addrs: &[SocketAddr], transports: &TransportSettings) -> Result<Server, BindError> {
-        Server::bind_with_sockets(addrs, InheritedSockets::default(), transports)
-    }
-
-    /// Binds all addresses, except those of inherited sockets. Each inherited socket must have one of the
-    /// addresses.
-    pub fn bind_with_sockets(
+    /// Binds all addresses, or none. Port 0 means any port that is free for both UDP and TCP. Each inherited socket must
+    /// have one of the addresses, which is then not bound again.
+    pub fn bind(
         addrs: &[SocketAddr],
         mut inherited: InheritedSockets,
         transports: &TransportSettings,

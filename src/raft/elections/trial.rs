@@ -19,7 +19,7 @@ use crate::{
     },
 };
 use lictor_io::net::has_free_descriptor;
-use lictor_rpc::{Lane, LaneError};
+use lictor_rpc::Lane;
 
 /// Size of the padding of a probe and of its response. It fills even a jumbo frame.
 pub const PROBE_BYTES: usize = 10_000;

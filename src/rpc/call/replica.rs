@@ -17,12 +17,8 @@ const PREPARE_PAUSE: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Asks a server for a replica of its catalog, or for the changes since an index. Each server is tried once.
-    pub async fn replica(&self, request: ReplicaRequest) -> Result<ReplicaStream, CallError> {
-        self.replica_avoiding(request, &[]).await
-    }
-
-    /// Asks for a replica as [`Client::replica`] does. The servers in `avoided` are tried last, in this order.
-    pub fn replica_avoiding<'a>(
+    /// The servers in `avoided` are tried last, in this order.
+    pub fn replica<'a>(
         &'a self,
         request: ReplicaRequest,
         avoided: &'a [SocketAddr],

@@ -193,7 +193,7 @@ async fn replicas_come_from_the_next_server_if_one_has_no_leader() {
     let client = client(&running.each_ref().map(|running| running.address));
     let first = usize::from(client.next_server() == Some(running[1].address));
     memories[first].errors.lock().unwrap().push_back(Failure::NoLeader);
-    let mut stream = client.replica(ReplicaRequest::default()).await.unwrap();
+    let mut stream = client.replica(ReplicaRequest::default(), &[]).await.unwrap();
     assert_eq!(stream.server(), running[1 - first].address);
     assert_eq!(client.next_server(), Some(stream.server()));
     for number in [1, 2] {

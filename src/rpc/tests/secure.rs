@@ -119,7 +119,7 @@ async fn all_kinds_of_requests_work_over_tls() {
         client.http(http_request("PUT", "/x"), Body::Whole(large.clone()), false, DEADLINE).await.unwrap();
     assert!(read_all(pieces).await == large, "the body is returned unchanged");
     assert_eq!(client.describe(running.address).await.unwrap().raft_id, u64::MAX);
-    let mut stream = client.replica(ReplicaRequest::default()).await.unwrap();
+    let mut stream = client.replica(ReplicaRequest::default(), &[]).await.unwrap();
     for number in [1, 2] {
         assert!(stream.next().await.unwrap() == replica_part(number), "part {number} is complete");
     }
@@ -141,7 +141,7 @@ async fn end_of_a_replica_connection_is_described_in_plain_words() {
     let (authority, memory) = (Authority::new(), Memory::new());
     let running = start(&memory, incoming(authority.identity(SERVER)), Limits::default());
     let client = client_with_tls(&[running.address], Some(agent_tls(check_name(authority.identity(CLIENT)))));
-    let mut stream = client.replica(ReplicaRequest::default()).await.unwrap();
+    let mut stream = client.replica(ReplicaRequest::default(), &[]).await.unwrap();
     for _ in [1, 2] {
         stream.next().await.unwrap();
     }
@@ -164,7 +164,7 @@ async fn server_accepts_connections_with_and_without_tls() {
             .unwrap()
             .unwrap();
         client.describe(running.address).await.unwrap();
-        client.replica(ReplicaRequest::default()).await.unwrap();
+        client.replica(ReplicaRequest::default(), &[]).await.unwrap();
         assert_eq!(lanes_with_tls(tls).call(running.address, Lane::Log, "a".into()).await, Ok("a".into()));
     }
     // A certificate is optional, but only servers may use Raft.
@@ -189,7 +189,7 @@ async fn requests_between_servers_need_the_certificate_of_a_server() {
             .await
             .unwrap()
             .unwrap();
-        client.replica(ReplicaRequest::default()).await.unwrap();
+        client.replica(ReplicaRequest::default(), &[]).await.unwrap();
         wait_for(&memory, "replica closed").await;
         memory.take_log();
         let reason = format!("only servers may do this: certificate is valid for {name}, not {SERVER}");
@@ -201,7 +201,7 @@ async fn requests_between_servers_need_the_certificate_of_a_server() {
         let shared = client.share_names(running.address, &Default::default()).await;
         assert_eq!(shared, Err(CallError::Denied(reason.clone())));
         let preparation = ReplicaRequest { is_preparation: true, ..ReplicaRequest::default() };
-        assert_eq!(client.replica(preparation).await.map(drop), Err(CallError::Denied(reason)));
+        assert_eq!(client.replica(preparation, &[]).await.map(drop), Err(CallError::Denied(reason)));
         assert!(memory.take_log().is_empty(), "the handler receives nothing");
     }
     running.stop().await;
@@ -247,7 +247,7 @@ async fn certificate_of_the_mesh_never_identifies_a_server() {
     let anonymous = client(authority.trust());
     let error = anonymous.propose(&command, &token, Attribution::default()).await.unwrap_err().to_string();
     assert!(error.contains("certificate required"), "{error}");
-    assert!(matches!(anonymous.replica(ReplicaRequest::default()).await, Err(CallError::Denied(_))));
+    assert!(matches!(anonymous.replica(ReplicaRequest::default(), &[]).await, Err(CallError::Denied(_))));
     assert!(memory.take_log().is_empty(), "the handler receives nothing");
     running.stop().await;
 
@@ -302,7 +302,7 @@ async fn rejected_agents_learn_the_reason() {
             .unwrap_err();
         assert!(call.to_string().contains(expected) && !call.may_be_executed(), "{expected}: {call}");
         assert_eq!(client.problem().map(|problem| problem.to_string()), Some(call.to_string()));
-        let replica = client.replica(ReplicaRequest::default()).await.map(drop).unwrap_err().to_string();
+        let replica = client.replica(ReplicaRequest::default(), &[]).await.map(drop).unwrap_err().to_string();
         assert!(replica.contains(expected), "{expected}: {replica}");
         let raft = lanes_with_tls(Some(tls)).call(running.address, Lane::Control, "a".into()).await;
         assert!(matches!(&raft, Err(LaneError::Denied(text)) if text.contains(expected)), "{raft:?}");
@@ -444,8 +444,8 @@ async fn overloaded_server_postpones_a_handshake_and_gets_no_other_for_a_while()
     let client = client_with_tls(&[], Some(agent_tls(check_name(authority.identity(CLIENT)))));
     client.update(&[Address { name: "oak".into(), address: running.address }], 60_000);
     let errors = [
-        client.replica(ReplicaRequest::default()).await.err(),
-        client.replica(ReplicaRequest::default()).await.err(),
+        client.replica(ReplicaRequest::default(), &[]).await.err(),
+        client.replica(ReplicaRequest::default(), &[]).await.err(),
         client.describe(running.address).await.err(),
     ];
     for error in errors.map(Option::unwrap) {

@@ -54,7 +54,7 @@ pub fn follow(
                 (own_term(&leadership.borrow_and_update()), settings.borrow_and_update().clone());
             let lead = async {
                 if let Some(number) = number {
-                    let term = Term::supervised(raft.clone(), number, cluster.supervisor().clone());
+                    let term = Term::new(raft.clone(), number, cluster.supervisor().clone());
                     let leader = Leader {
                         raft,
                         term,

@@ -28,7 +28,7 @@ fn explain_case(case: &Case, catalog: &catalog::Catalog, question: &Question, re
     let view = View { datacenters: &datacenters, ..view };
     let reader = catalog::View::new(Arc::new(case.catalog.clone()), None);
     let query = ExplainedQuery { packet: question.packet.clone(), client: question.client, response: None };
-    explain(&view, Forwarding::OtherDatacenters, &reader, &query, reply)
+    explain(&view, (Forwarding::OtherDatacenters, Default::default()), &reader, &query, reply)
 }
 
 impl Count {

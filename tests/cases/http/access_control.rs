@@ -384,7 +384,8 @@ async fn default_token_determines_the_catalog_for_dns() {
     };
     register("db").await;
     let (published, stop) = (Arc::new(ArcSwapOption::<Catalog>::empty()), CancellationToken::new());
-    let task = tokio::spawn(cluster.clone().publish_permitted(published.clone(), stop.clone()));
+    let task =
+        tokio::spawn(cluster.server().unwrap().clone().publish_permitted(published.clone(), stop.clone()));
     let becomes = async |expected| wait_for_services(&published, expected).await;
     becomes(Some("")).await;
     let set_default = |secret: &str| cluster.tokens().set(TokenPurpose::Default, Secret(secret.into()));
@@ -441,7 +442,7 @@ async fn default_token_determines_the_replica_of_a_client_agent() {
         .unwrap();
     let client = Backend::client(rpc.address, Some(strict_acls("north"))).await;
     let (replica, stop) = (client.cluster.replica().unwrap().clone(), CancellationToken::new());
-    let task = tokio::spawn(replica.clone().run(stop.clone()));
+    let task = tokio::spawn(replica.clone().run(Default::default(), stop.clone()));
     let becomes = async |services| wait_for_services(replica.published(), services).await;
     becomes(Some("")).await;
     let set_default =
@@ -478,7 +479,7 @@ async fn replicas_of_other_datacenters_need_the_token_of_the_server() {
     let address = Address { name: "elm.south".into(), address: ([127, 0, 0, 1], 1).into() };
     let (is_alive, round_trip) = (true, None);
     let server = RemoteServer { datacenter: "south".into(), address, is_alive, round_trip };
-    cluster.datacenters().unwrap().update(&[server]);
+    cluster.datacenters().unwrap().update(&[server], &Default::default());
     cluster.tokens().set(TokenPurpose::Default, Secret("own".into()));
     for (token, is_accepted) in [("own", true), ("other", false), ("", false)] {
         let (datacenter, token) = ("south".into(), Secret(token.into()));
@@ -508,7 +509,7 @@ async fn tokens_are_forwarded_with_requests() {
     let address = Address { name: "oak.south".into(), address: south_rpc.address };
     let (is_alive, round_trip) = (true, None);
     let server = RemoteServer { datacenter: "south".into(), address, is_alive, round_trip };
-    north.api.backend.cluster.datacenters().unwrap().update(&[server]);
+    north.api.backend.cluster.datacenters().unwrap().update(&[server], &Default::default());
     let client = Running::with_backend(
         north.api.settings.load().as_ref().clone(),
         Backend::client(north_rpc.address, Some(strict_acls("north"))).await,

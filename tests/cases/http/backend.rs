@@ -18,6 +18,7 @@ use lictor_api::http::{
 };
 use lictor_catalog::{Coordinate, Secret, Subscribe, Text, View, acl::DefaultPolicy};
 use lictor_check::{self as check, Runner};
+use lictor_cluster::local::Cause;
 use lictor_cluster::{
     AclSettings, Cluster, ClusterTasks, Identity, MassFailure, ReplicaLimits, ServerSettings, Suspicion,
     TokenPurpose,
@@ -235,12 +236,12 @@ impl Backend {
         cluster.write_coordinates(&mut cluster_tasks, &CancellationToken::new());
         let check_settings = check::Settings { output_bytes_max: 4096, discard_output: false };
         let (results, check_results) = mpsc::channel(1);
-        let runner = Runner::new(check_settings, results, "oak".into(), cluster.clone());
+        let runner = Runner::new(check_settings, results, "oak".into(), cluster.alias_targets());
         let settings =
             local::Settings { check_update_interval: Duration::from_secs(60), remote_scripts: true };
         let opened = Registrations::open(cluster.clone(), Local::default(), None, runner, settings);
         let registrations = opened.unwrap().0;
-        registrations.set(settings, &[]);
+        registrations.set(settings, &[], Cause::default());
         // The registrations are not written to the catalog, and clients do not wait for that.
         let stopped = CancellationToken::new();
         stopped.cancel();
@@ -278,7 +279,8 @@ impl Backend {
     fn dns(&self, stop: CancellationToken) -> dns::HttpsQueries {
         let datacenter = self.cluster.identity().datacenter.to_string();
         let settings = dns::Settings { datacenter, ..dns::Settings::default() };
-        let server = dns::Server::bind(&[], &dns::TransportSettings::new(&settings)).unwrap();
+        let server =
+            dns::Server::bind(&[], Default::default(), &dns::TransportSettings::new(&settings)).unwrap();
         let published = dns::Published {
             catalog: self.cluster.published(),
             settings: Arc::new(ArcSwap::from_pointee(settings)),
@@ -375,7 +377,7 @@ impl Agent for TestAgent {
         self.data_dir.lock().unwrap().clone()
     }
 
-    fn reload(&self) -> Pending<'_, Result<(), String>> {
+    fn reload(&self, _cause: Cause) -> Pending<'_, Result<(), String>> {
         if self.stuck.load(Ordering::SeqCst) {
             let waiting = self.wait();
             return Box::pin(async move {

@@ -4,7 +4,7 @@
 use std::{net::SocketAddr, sync::atomic::Ordering, time::Duration};
 
 use lictor_api::http::Settings;
-use lictor_catalog::{AclWrite, Policy, Secret, Subscribe, acl::DefaultPolicy};
+use lictor_catalog::{AclWrite, Policy, Secret, acl::DefaultPolicy};
 use lictor_cluster::{AclSettings, DownPolicy, RemoteServer, TokenPurpose};
 use lictor_rpc::{Address, Failure, TokenRequest};
 use tokio::{task::JoinHandle, time::timeout};
@@ -286,7 +286,7 @@ async fn servers_without_the_tokens_ask_the_primary_datacenter() {
     let connect = |address: SocketAddr, is_alive: bool| {
         let address = Address { name: "oak.north".into(), address };
         let server = RemoteServer { datacenter: "north".into(), address, is_alive, round_trip: None };
-        south.backend.cluster.datacenters().unwrap().update(&[server]);
+        south.backend.cluster.datacenters().unwrap().update(&[server], &Default::default());
     };
     connect(north_rpc.address, true);
     let rules = r#"key_prefix "" { policy = "write" } agent_prefix "" { policy = "read" }"#;

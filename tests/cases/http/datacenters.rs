@@ -2,7 +2,7 @@
 //! agent.
 
 use lictor_catalog::{
-    ANONYMOUS, AclWrite, Bootstrap, COMMAND_VERSION, Command, Link, Policy, Secret, Subscribe, TokenWrite,
+    ANONYMOUS, AclWrite, Bootstrap, COMMAND_VERSION, Command, Link, Policy, Secret, TokenWrite,
 };
 use lictor_cluster::{AclSettings, RemoteServer};
 use lictor_rpc::{Address, Handler, HttpRequest};
@@ -35,7 +35,12 @@ impl Site {
             is_alive: site.is_some(),
             round_trip: Some(Duration::from_millis(distance)),
         });
-        self.http.backend.cluster.datacenters().unwrap().update(&servers.collect::<Vec<_>>());
+        self.http
+            .backend
+            .cluster
+            .datacenters()
+            .unwrap()
+            .update(&servers.collect::<Vec<_>>(), &Default::default());
     }
 
     /// Starts a client agent of this server.
@@ -346,7 +351,7 @@ async fn only_reads_are_sent_to_a_second_server() {
         round_trip: None,
     });
     let datacenters = north.http.backend.cluster.datacenters().unwrap();
-    datacenters.update(&remote);
+    datacenters.update(&remote, &Default::default());
     let rpc = datacenters.get("south").unwrap().rpc().clone();
     let first = rpc.next_server().unwrap();
     let is_first = |server: &&Site| server.rpc.address == first;

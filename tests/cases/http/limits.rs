@@ -108,7 +108,8 @@ async fn unix_socket_has_its_mode_and_replaces_a_stale_one() {
     let socket = UnixSocket { path: path.clone(), mode: Some(0o600), ..UnixSocket::default() };
     // A stale socket, as after a crash.
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-    let server = Server::bind(&[]).unwrap().with_unix_sockets(std::slice::from_ref(&socket)).unwrap();
+    let server =
+        Server::bind(&[], Vec::new()).unwrap().with_unix_sockets(std::slice::from_ref(&socket)).unwrap();
     let found = std::fs::metadata(&path).unwrap();
     assert!(found.file_type().is_socket());
     assert_eq!(found.permissions().mode() & 0o777, 0o600);
@@ -128,14 +129,20 @@ async fn unix_socket_has_its_mode_and_replaces_a_stale_one() {
     let mut answer = String::new();
     timeout(DEADLINE, stream.read_to_string(&mut answer)).await.expect("the server responds").unwrap();
     assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("true"), "{answer}");
-    let taken = Server::bind(&[]).unwrap().with_unix_sockets(std::slice::from_ref(&socket)).map(drop);
+    let taken =
+        Server::bind(&[], Vec::new()).unwrap().with_unix_sockets(std::slice::from_ref(&socket)).map(drop);
     let text = taken.unwrap_err().to_string();
     assert!(text.contains("another process listens there") && text.contains("lictor-http"), "{text}");
     shutdown.cancel();
     timeout(DEADLINE, task).await.expect("the server stops").unwrap().unwrap();
     assert!(!path.exists(), "the socket file is removed");
     std::fs::write(&path, "precious").unwrap();
-    let file = Server::bind(&[]).unwrap().with_unix_sockets(&[socket]).map(drop).unwrap_err().to_string();
+    let file = Server::bind(&[], Vec::new())
+        .unwrap()
+        .with_unix_sockets(&[socket])
+        .map(drop)
+        .unwrap_err()
+        .to_string();
     assert!(file.contains("a file that is not a socket"), "{file}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "precious");
     std::fs::remove_file(&path).unwrap();

@@ -1,6 +1,6 @@
 //! Tests of how an agent writes its registrations to the catalog while access control is enabled.
 
-use lictor_catalog::{AclWrite, Command, Node, Policy, Register, Secret, Subscribe};
+use lictor_catalog::{AclWrite, Command, Node, Policy, Register, Secret};
 use lictor_check::{ServiceDefinition, ServiceSpec};
 use lictor_cluster::{
     Cluster, TokenPurpose,
@@ -97,7 +97,7 @@ impl Registrar {
         let settings =
             local::Settings { check_update_interval: Duration::from_secs(60), remote_scripts: true };
         let meta = [("a".to_string(), "b".to_string())];
-        self.registrations.reload(services, vec![], settings, &meta).await.unwrap();
+        self.registrations.reload(services, vec![], settings, &meta, Default::default()).await.unwrap();
     }
 
     async fn stop(self) {

@@ -1,7 +1,7 @@
 //! Tests of datacenters that copy their ACLs from a primary one. `north` is the primary datacenter of `south`. Each has
 //! one server in this process.
 
-use lictor_catalog::{Catalog, Secret, Subscribe};
+use lictor_catalog::{Catalog, Secret};
 use lictor_cluster::{AclSettings, RemoteServer, TokenPurpose};
 use lictor_rpc::Address;
 use serde_json::{Value, json};
@@ -38,7 +38,7 @@ impl Sites {
         let server = RemoteServer { datacenter, address, is_alive, round_trip };
         let cluster = &self.south.backend.cluster;
         cluster.tokens().set(TokenPurpose::Replication, Secret(secret.into()));
-        cluster.datacenters().unwrap().update(&[server]);
+        cluster.datacenters().unwrap().update(&[server], &Default::default());
     }
 
     /// Waits until the catalog of `south` meets a condition.

@@ -4,8 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use lictor_catalog::{
-    Command, NodeCoordinate, Query, QueryWrite, ServiceQuery, Session, SessionWrite, Subscribe,
-    acl::DefaultPolicy,
+    Command, NodeCoordinate, Query, QueryWrite, ServiceQuery, Session, SessionWrite, acl::DefaultPolicy,
 };
 
 use super::client::{Answer, ask};

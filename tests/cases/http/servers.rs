@@ -5,8 +5,7 @@ use std::{net::IpAddr, sync::atomic::AtomicBool};
 
 use lictor_api::http::ForwardHandler;
 use lictor_catalog::{
-    AclWrite, Bootstrap, COMMAND_VERSION, Command, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Text,
-    fold,
+    AclWrite, Bootstrap, COMMAND_VERSION, Command, NodeCoordinate, NodeEntry, Reply, Secret, Text, fold,
 };
 use lictor_cluster::{Cluster, Rights, Sender};
 use lictor_io::net::tls::{self, AuthorityFiles, ConnectionSettings, IdentityFiles, Loaded};
@@ -50,7 +49,7 @@ impl RpcServer {
     pub fn start(server: rpc::Server, backend: &Backend, settings: Settings) -> RpcServer {
         let (address, stop) = (server.address(), CancellationToken::new());
         let api = backend.api(Arc::new(ArcSwap::from_pointee(settings)), CancellationToken::new());
-        let http = Server::bind(&[]).unwrap().forward_handler(api);
+        let http = Server::bind(&[], Vec::new()).unwrap().forward_handler(api);
         let (hangs, received) = (AtomicBool::new(false), watch::Sender::new(0));
         let (cluster, rejects_tokens) = (backend.cluster.clone(), AtomicBool::new(false));
         let handler = Arc::new(RpcHandler { cluster, http, hangs, rejects_tokens, received });
@@ -94,7 +93,7 @@ impl Handler for RpcHandler {
             if self.hangs.load(Ordering::SeqCst) {
                 std::future::pending::<()>().await;
             }
-            self.http.answer(request, body).await
+            self.http.answer(None, request, body).await
         })
     }
 

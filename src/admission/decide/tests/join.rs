@@ -4,12 +4,12 @@ use std::{net::SocketAddr, sync::Arc};
 
 use uuid::Uuid;
 
-use super::{NOW, apply, hosts, id, register, removal, rotation::hosts_with_keys, secret};
+use super::{NOW, apply, hosts, id, register, removal, secret};
 use crate::decide::join::{
     Candidate, JoinError, Situation, Terms, WithdrawError, announced_servers, confirmed_servers,
     describe_invitation, leave, withdraw, withdrawn_node,
 };
-use lictor_catalog::{Catalog, HostAgent, HostRole, RESTORED_SERF_HEALTH, Refusal, Secret, Text};
+use lictor_catalog::{Catalog, HostRole, RESTORED_SERF_HEALTH, Refusal, Secret, Text};
 use lictor_gossip::{Member, Members, Status};
 use lictor_rpc::{HostOrigin, HostResponse, Standing};
 

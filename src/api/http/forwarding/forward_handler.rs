@@ -30,19 +30,11 @@ impl ForwardHandler {
     }
 
     /// Answers a request that another agent forwarded. Dropping the future cancels the request.
+    /// `peer` is the address of that agent, for the audit log.
     ///
     /// # Errors
     /// If the request is malformed.
     pub fn answer(
-        &self,
-        forwarded: HttpRequest,
-        body: Pieces,
-    ) -> BoxFuture<'_, Result<(HttpResponse, Pieces), Failure>> {
-        self.answer_from(None, forwarded, body)
-    }
-
-    /// Works like [`ForwardHandler::answer`]. `peer` is the address of the other agent, for the audit log.
-    pub fn answer_from(
         &self,
         peer: Option<IpAddr>,
         forwarded: HttpRequest,

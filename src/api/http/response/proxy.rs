@@ -5,10 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::{Json, encode::NO_PROXY};
-use lictor_catalog::{
-    Proxy, ProxySettings, Text,
-    syntax::decode::{Malformed, Object, Settings},
-};
+use lictor_catalog::{Proxy, ProxySettings, Text, syntax::decode::Settings};
 
 /// A key of the `Proxy` object and its value. The key is written `Name|alias`, where the alias is its name in files.
 /// Keys without an alias have the same name in files.
@@ -102,14 +99,6 @@ const ACCESS_LOGS: &[Key] = &[
     ("JSONFormat|json_format", Shape::Text),
     ("TextFormat|text_format", Shape::Text),
 ];
-
-/// Reads a `Proxy` object. If it has default values only, the result is `None`.
-///
-/// # Errors
-/// Names a key that is unknown or has a value of another type.
-pub fn decode_proxy(proxy: Object) -> Result<Option<Arc<Proxy>>, Malformed> {
-    proxy.decode().map(stored_proxy)
-}
 
 /// Returns the stored form of a proxy that is registered with an agent, or `None` if it has default values only.
 pub fn stored_proxy(mut settings: ProxySettings) -> Option<Arc<Proxy>> {

@@ -59,19 +59,6 @@ impl Api {
         };
         Err(HttpError::new(StatusCode::FORBIDDEN, text))
     }
-
-    /// Returns what a caller may do after its request has waited. `former` is what it could do before.
-    ///
-    /// # Errors
-    /// If the token was deleted or has expired.
-    pub async fn authorize_again(
-        &self,
-        caller: &Caller,
-        former: Option<&Authorization>,
-    ) -> Result<Option<Authorization>, HttpError> {
-        let current = self.authorize(caller).await?;
-        Ok(former.zip(current).map(|(former, current)| former.renewed(current)))
-    }
 }
 
 /// Calls the handler of a route if the caller has the rights for that.
@@ -228,13 +215,13 @@ impl Call {
     pub async fn change(&self, change: Change) -> Result<(), HttpError> {
         let registrations = &self.api.registrations;
         if self.authorization.is_none() {
-            return Ok(registrations.change_for(change, self.cause()).await?);
+            return Ok(registrations.change(change, self.cause()).await?);
         }
         change.aliases().try_for_each(|alias| self.check_alias(alias))?;
         for _ in 0..CHECKS_MAX {
             let owners = self.check_change(&change)?;
             let permitted = Change::Permitted { change: Box::new(change.clone()), owners };
-            match registrations.change_for(permitted, self.cause()).await {
+            match registrations.change(permitted, self.cause()).await {
                 Err(ChangeError::Unknown(Unknown::OtherOwners)) => {}
                 outcome => return Ok(outcome?),
             }
@@ -263,12 +250,12 @@ impl Call {
     pub async fn update_check(&self, id: &str, status: Status, output: &str) -> Result<(), HttpError> {
         let registrations = &self.api.registrations;
         if self.authorization.is_none() {
-            return Ok(registrations.update_check_for(id, status, output, None, self.cause()).await?);
+            return Ok(registrations.update_check(id, status, output, None, self.cause()).await?);
         }
         let unknown = || ChangeError::Unknown(Unknown::Check(id.into()));
         let owner = registrations.owner_of_check(id).ok_or_else(unknown)?;
         self.check_owner(&owner)?;
-        Ok(registrations.update_check_for(id, status, output, Some(&owner), self.cause()).await?)
+        Ok(registrations.update_check(id, status, output, Some(&owner), self.cause()).await?)
     }
 
     /// Checks that the caller may read the target of an alias check, because its output contains that of the target.

@@ -79,16 +79,9 @@ const REJECTIONS_MAX: usize = 64;
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Server {
-    /// Binds all addresses. If one fails, none stays bound.
-    pub fn bind(addrs: &[SocketAddr]) -> Result<Server, BindError> {
-        Server::bind_with_inherited(addrs, Vec::new())
-    }
-
-    /// Binds all addresses, except those for which `inherited` contains a socket, for example from systemd.
-    pub fn bind_with_inherited(
-        addrs: &[SocketAddr],
-        inherited: Vec<std::net::TcpListener>,
-    ) -> Result<Server, BindError> {
+    /// Binds all addresses, except those for which `inherited` contains a socket, for example from systemd. If one
+    /// fails, none stays bound.
+    pub fn bind(addrs: &[SocketAddr], inherited: Vec<std::net::TcpListener>) -> Result<Server, BindError> {
         let (counters, rate_limiter) = Default::default();
         let mut server = Server {
             listeners: Vec::new(),

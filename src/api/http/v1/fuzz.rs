@@ -11,7 +11,7 @@ use super::{
 };
 use crate::http::{
     request::{Query, query::without_token},
-    response::{Body, HttpError, Reply, proxy::decode_proxy},
+    response::{Body, HttpError, Reply, proxy::stored_proxy},
 };
 use lictor_catalog::{
     Catalog, Command, Coordinate, QueryWrite, Secret, SessionWrite, Source, Text,
@@ -129,7 +129,7 @@ fn assert_valid(definition: &ServiceDefinition) {
     let ServiceDefinition { service, checks, .. } = definition;
     assert!(!service.id.is_empty() && !service.name.is_empty() && service.weights.passing > 0);
     if let Some(proxy) = &service.proxy {
-        let again = Object::parse(proxy.json.as_bytes()).and_then(decode_proxy);
+        let again = Object::parse(proxy.json.as_bytes()).and_then(|object| object.decode()).map(stored_proxy);
         assert_eq!(again, Ok(Some(proxy.clone())), "a returned `Proxy` can be registered again");
     }
     for check in checks {

@@ -64,7 +64,7 @@ pub async fn run(handler: &Handler, input: Input) -> Result<String, HandlerError
             let tls = Tls { server_name: String::new(), skip_verify: *skip_verify };
             let follow_redirects = input.follows_redirects;
             let probe = HttpProbe { url, method, header: &header, body: &body, follow_redirects, tls: &tls };
-            let result = probe.run(&Trust::default(), *timeout, OUTPUT_BYTES_MAX).await;
+            let result = probe.run(None, &Trust::default(), *timeout, OUTPUT_BYTES_MAX).await;
             let reason = probe.summary_without_url(&result.output);
             if result.status == Status::Passing {
                 Ok(reason)

@@ -13,7 +13,7 @@ fn known(datacenters: &[&str]) -> Datacenters {
         is_alive: true,
         round_trip: None,
     };
-    known.update(&datacenters.iter().map(server).collect::<Vec<_>>());
+    known.update(&datacenters.iter().map(server).collect::<Vec<_>>(), &Default::default());
     known
 }
 
@@ -27,7 +27,7 @@ async fn read_is_sent_to_a_second_server_if_the_first_does_not_respond() {
         is_alive: true,
         round_trip: None,
     };
-    datacenters.update(&[1, 2, 3].map(server));
+    datacenters.update(&[1, 2, 3].map(server), &Default::default());
     let south = datacenters.get("south").unwrap();
     let hanging = south.rpc.next_server();
     let response = |rpc: rpc::Client| -> Pending<Result<(), CallError>> {
@@ -51,7 +51,7 @@ async fn requests_are_sent_to_the_nearest_servers_that_are_alive() {
         round_trip: Some(Duration::from_millis(millis)),
     };
     let used = |servers: &[RemoteServer]| {
-        datacenters.update(servers);
+        datacenters.update(servers, &Default::default());
         let south = datacenters.find("south").unwrap();
         let is_used = |number: &u8| south.rpc.is_server([10, 0, 0, *number].into());
         ((1..=3).filter(is_used).collect::<Vec<u8>>(), datacenters.get("south").is_ok())

@@ -27,7 +27,7 @@ use lictor_io::{
     clock,
     driver::Run,
     mutex::lock,
-    pace::{PATIENT_RETRIES, QUICK, poll},
+    pace::{PATIENT_RETRIES, QUICK},
     problems::Code,
     task::spawn_blocking,
 };

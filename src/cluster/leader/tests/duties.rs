@@ -144,7 +144,7 @@ async fn deposed_leader_ends_no_session() {
         raft.propose(command, Proposer::Agent).await.unwrap().unwrap();
     }
     let Leadership::Leads { term } = *raft.leadership().borrow() else { panic!("Raft must lead") };
-    let deposed = Term::new(raft.clone(), term - 1);
+    let deposed = Term::new(raft.clone(), term - 1, Default::default());
     assert_eq!(deposed.propose(registered("elm")).await, Err(ProposeError::NoLeader));
     let (expiry, start) = (ExpiryTask::default(), now());
     let task = tokio::spawn(expiry.clone().run(deposed, shutdown.clone()));
@@ -205,7 +205,7 @@ async fn first_leader_creates_the_token_with_all_rights() {
 
     let delete = AclWrite::DeleteToken { accessor: created.accessor, caller: None };
     scene.write(Command::Acl(delete)).await;
-    let next_leader = Term::new(scene.raft.clone(), scene.term);
+    let next_leader = Term::new(scene.raft.clone(), scene.term, Default::default());
     prepare_acls(next_leader, Secret("m".into())).await;
     assert_eq!(token(), None, "a deleted token does not return with the next leader");
     scene.stop().await;

@@ -86,7 +86,7 @@ async fn row_that_cannot_be_applied_is_a_problem() {
         ReplicaSettings { datacenter: "dc1".into(), bytes_max: 1 << 20, file: None, has_followers: false };
     let replica = Replica::open(settings, client, Default::default(), None).await;
     let mut state = replica.state();
-    let follower = tokio::spawn(replica.run_supervised(supervisor.clone(), stop));
+    let follower = tokio::spawn(replica.run(supervisor.clone(), stop));
     // The follower also tries a complete copy, and then pauses.
     let is_problem = async {
         while supervisor.failures().is_empty() {

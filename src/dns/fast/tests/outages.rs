@@ -111,7 +111,7 @@ fn explanation_names_the_failed_hosts() {
             (ExplainedQuery::new("web.service.consul", "A", CLIENT.ip).unwrap(), vec![]);
         Responder::new(1).respond(&view, &CLIENT, &query.packet, &mut response);
         let reader = Reader::new(Arc::new(catalog.clone()), None);
-        let explanation = explain(&view, Forwarding::All, &reader, &query, &response);
+        let explanation = explain(&view, (Forwarding::All, Default::default()), &reader, &query, &response);
         let by_gossip = explanation.instances.into_iter().filter(|it| it.reason.contains("gossip"));
         (by_gossip.map(|it| it.node).collect::<Vec<_>>(), explanation.notes.len())
     };

@@ -128,7 +128,7 @@ fn weights_and_explanations_follow_the_reports() {
         assert_eq!(records, ["1 3 2", "1 7 3"], "priority, weight and port");
     }
     let reader = Reader::new(Arc::new(catalog.clone()), None);
-    let explanation = explain(&view, Forwarding::All, &reader, &query, &response);
+    let explanation = explain(&view, (Forwarding::All, Default::default()), &reader, &query, &response);
     let reason =
         |number| &explanation.instances.iter().find(|it| *it.node == *node(number).0).unwrap().reason;
     assert!(

@@ -89,7 +89,7 @@ impl LightPools {
         pools
     }
 
-    /// Works like [`Pool::start_with`], but saves nothing.
+    /// Works like [`Pool::start`], but saves nothing.
     pub fn start(
         self: &Arc<Self>,
         settings: Settings,

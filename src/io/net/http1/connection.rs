@@ -11,7 +11,6 @@ use hyper::{
     client::conn::http1::{Builder, SendRequest},
 };
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{net::AnyStream, task};
 
@@ -31,13 +30,13 @@ pub enum ReuseError {
 }
 
 /// A new connection, and the future that reads and writes its stream. Requests proceed only while that future is polled.
-pub(super) type Handshake<Driver> = Result<(Connection, Driver), hyper::Error>;
+type Opened = (Connection, BoxFuture<'static, ()>);
 
 impl Connection {
     /// Starts a task that speaks HTTP/1.1 on a stream.
     pub fn open(stream: AnyStream) -> BoxFuture<'static, Result<Connection, hyper::Error>> {
         Box::pin(async {
-            let (connection, driver) = boxed_handshake(Builder::new(), stream).await?;
+            let (connection, driver) = handshake(Builder::new(), stream).await?;
             task::spawn(driver);
             Ok(connection)
         })
@@ -68,22 +67,14 @@ impl Connection {
     }
 }
 
-/// Prepares a stream for requests. hyper's client is compiled for each type of stream, so prefer [`boxed_handshake`].
-pub(super) async fn handshake<S>(settings: Builder, stream: S) -> Handshake<impl Future<Output = ()>>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    let (sender, driver) = settings.handshake(TokioIo::new(stream)).await?;
-    // An error of the stream also reaches the request or the body that waits for it.
-    Ok((Connection(sender), driver.map(drop)))
-}
-
 /// Prepares a stream for requests, with the one copy of hyper's client that all crates share.
-pub(super) fn boxed_handshake(
+pub(super) fn handshake(
     settings: Builder,
     stream: AnyStream,
-) -> BoxFuture<'static, Handshake<BoxFuture<'static, ()>>> {
-    handshake(settings, stream)
-        .map(|result| result.map(|(connection, driver)| (connection, driver.boxed())))
-        .boxed()
+) -> BoxFuture<'static, Result<Opened, hyper::Error>> {
+    Box::pin(async move {
+        let (sender, driver) = settings.handshake(TokioIo::new(stream)).await?;
+        // An error of the stream also reaches the request or the body that waits for it.
+        Ok((Connection(sender), driver.map(drop).boxed()))
+    })
 }

@@ -10,17 +10,12 @@ mod tolerant;
 use std::pin::pin;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming, client::conn::http1::Builder};
-use hyper_util::rt::TokioIo;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    time::{Instant, timeout_at},
-};
+use tokio::time::{Instant, timeout_at};
 
 use super::AnyStream;
-use connection::{Handshake, boxed_handshake, handshake};
+use connection::handshake;
 use tolerant::Tolerant;
 
 pub use body::{BodyError, read_body};
@@ -47,23 +42,23 @@ pub async fn exchange<T>(
     deadline: Instant,
     read: impl AsyncFnOnce(Result<Response<Incoming>, RequestError>) -> T,
 ) -> T {
-    send_and_read(tolerant_handshake(stream).await, request, deadline, read).await
-}
-
-/// Sends a request and passes the response to `read`. Only the response headers must arrive before the
-/// deadline; `read` limits the time for the body.
-// Each type of stream gets its own copy of hyper's client, so lictor itself uses `exchange`.
-pub async fn send_request<S, T>(
-    stream: TokioIo<S>,
-    request: Request<Full<Bytes>>,
-    deadline: Instant,
-    read: impl AsyncFnOnce(Result<Response<Incoming>, RequestError>) -> T,
-) -> T
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    let stream = Tolerant::new(stream.into_inner());
-    send_and_read(handshake(tolerant_settings(), stream).await, request, deadline, read).await
+    // The caller's task drives the connection, so that the stream is closed as soon as the caller gives up.
+    let (mut connection, driver) = match handshake(tolerant_settings(), Box::new(Tolerant::new(stream))).await
+    {
+        Ok(opened) => opened,
+        Err(error) => return read(Err(RequestError::Hyper(error))).await,
+    };
+    let mut reading = pin!(async {
+        let response = timeout_at(deadline, connection.send(request.map(BodyExt::boxed_unsync))).await;
+        read(response.map_or(Err(RequestError::Timeout), |response| response.map_err(RequestError::Hyper)))
+            .await
+    });
+    tokio::select! {
+        biased;
+        result = &mut reading => result,
+        // The connection has ended, but the received part of the response can still be read.
+        () = driver => reading.await,
+    }
 }
 
 /// Returns the text of an error with its causes. The text of hyper's errors alone does not say what has failed.
@@ -83,32 +78,4 @@ fn tolerant_settings() -> Builder {
         .allow_obsolete_multiline_headers_in_responses(true)
         .ignore_invalid_headers_in_responses(true);
     builder
-}
-
-fn tolerant_handshake(stream: AnyStream) -> BoxFuture<'static, Handshake<BoxFuture<'static, ()>>> {
-    boxed_handshake(tolerant_settings(), Box::new(Tolerant::new(stream)))
-}
-
-/// Drives the connection within the task of the caller, so that the stream is closed as soon as the caller gives up.
-async fn send_and_read<T>(
-    opened: Handshake<impl Future<Output = ()>>,
-    request: Request<Full<Bytes>>,
-    deadline: Instant,
-    read: impl AsyncFnOnce(Result<Response<Incoming>, RequestError>) -> T,
-) -> T {
-    let (mut connection, driver) = match opened {
-        Ok(opened) => opened,
-        Err(error) => return read(Err(RequestError::Hyper(error))).await,
-    };
-    let mut reading = pin!(async {
-        let response = timeout_at(deadline, connection.send(request.map(BodyExt::boxed_unsync))).await;
-        read(response.map_or(Err(RequestError::Timeout), |response| response.map_err(RequestError::Hyper)))
-            .await
-    });
-    tokio::select! {
-        biased;
-        result = &mut reading => result,
-        // The connection has ended, but the received part of the response can still be read.
-        () = driver => reading.await,
-    }
 }

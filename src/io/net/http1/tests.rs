@@ -41,8 +41,6 @@ async fn text_of(response: Result<Response<Incoming>, RequestError>) -> String {
 async fn single_request_accepts_a_careless_server() {
     let boxed = Box::new(server(&[CARELESS]));
     assert_eq!(exchange(boxed, Request::default(), deadline(), text_of).await, "hello");
-    let borrowed = &mut server(&[CARELESS]);
-    assert_eq!(send_request(TokioIo::new(borrowed), Request::default(), deadline(), text_of).await, "hello");
 }
 
 #[tokio::test(start_paused = true)]

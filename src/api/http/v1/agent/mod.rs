@@ -62,7 +62,7 @@ const RIGHTS_PAUSE: std::time::Duration = std::time::Duration::from_secs(2);
 
 async fn reload(call: Call) -> Outcome {
     let changed = if call.query.has("changes") { Some(call.api.agent.unloaded_files().await) } else { None };
-    call.api.agent.reload_for(call.cause()).await.map_err(HttpError::failed)?;
+    call.api.agent.reload(call.cause()).await.map_err(HttpError::failed)?;
     let warnings = call.api.agent.reload_warnings();
     match changed {
         Some(files) => Reply::serialized(&serde_json::json!({"ChangedFiles": files, "Warnings": warnings})),

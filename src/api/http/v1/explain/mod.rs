@@ -68,7 +68,7 @@ async fn explain(call: Call) -> Outcome {
         Err(error) => return Err(error),
     };
     let viewpoint = query.response.is_some().then(|| read_viewpoint(&call)).transpose()?;
-    let mut explanation = call.api.dns.explain_from(viewpoint, query, || call.catalog()).await;
+    let mut explanation = call.api.dns.explain(viewpoint, query, || call.catalog()).await;
     add_registrations(&call, &mut explanation);
     add_own_outputs(&call, &mut explanation);
     let mut is_filtered = false;

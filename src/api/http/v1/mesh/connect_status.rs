@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use hyper::StatusCode;
 use serde_json::json;
 use tokio::time::timeout;
 

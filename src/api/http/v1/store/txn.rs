@@ -169,7 +169,7 @@ fn denied_lists(call: &Call, ops: &[Op]) -> Vec<OpError> {
     let needs_right = call.api.cluster.acls().is_some_and(|acls| acls.settings().key_list_policy);
     let denied = lists(ops).filter(|_| needs_right).filter_map(|(at, prefix)| {
         let error = call.check(Resource::Key, Operation::List, &**prefix).err()?;
-        Some(OpError { at, what: error.text, is_stale: Some(false) })
+        Some(OpError { at, what: error.text, is_stale: false })
     });
     denied.collect()
 }

@@ -26,6 +26,7 @@ use super::{
 use crate::client::{Client, Request, Visibility};
 use lictor_agent::TestWatches;
 use lictor_api::http::{WatchTest, status::Status};
+use lictor_catalog::Subscribe;
 use lictor_cluster::{Cluster, Identity};
 use lictor_config::{Handler, Watch, WatchTarget};
 use lictor_io::{clock::now, driver::Driver, pace::SLOW, problems::Code, supervisor::Job};
