@@ -16,6 +16,7 @@
 //! entry {"Kind":…,DNS}                               config entry in JSON; `DNS` is the opt-in to traffic rules
 //! zones tests/zones                                  directory of zone files; the built-in zones are added
 //! set udp_answer_limit 8                             setting
+//! clock runs                                         for a case that needs a timer; otherwise no time passes
 //! recursor one servfail                              behaviour of a recursor, see tests/support/upstream.rs
 //! fallback consul aa                                 behaviour of a server of the fallback, in the same way
 //! forward corp.example silent                        behaviour of the recursor for this domain, in the same way
@@ -67,8 +68,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::support::DEADLINE;
 use crate::support::upstream::{Script, Upstream};
+use crate::support::{DEADLINE, StoppedClock};
 
 /// A case: catalog, settings, and queries with their expected responses.
 struct Case {
@@ -85,6 +86,7 @@ struct Case {
     /// Domains with their own recursor, and its script.
     forward: Vec<(String, Script)>,
     zones: StaticZones,
+    needs_timers: bool,
     queries: Vec<(Question, Vec<String>)>,
 }
 
@@ -95,7 +97,7 @@ struct Question {
     client: Client,
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn all_cases_get_the_expected_responses() {
     let mut files: Vec<_> = fs::read_dir("tests/dns").unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
@@ -117,13 +119,17 @@ async fn all_cases_get_the_expected_responses() {
             let domains = domains.map(|((domain, _), server)| (&**domain, vec![server.addr.into()]));
             case.settings.recursion.set_forward(lictor_dns::DomainRecursors::new(domains));
             let case = case;
+            let clock = (!case.needs_timers).then(StoppedClock::stop);
             servers.copied.store(Some(Arc::new(copy_of(&case.catalog))));
             for (question, lines) in &case.queries {
                 let (reasons, expected): (Vec<String>, Vec<String>) =
                     lines.iter().cloned().partition(|line| line.starts_with("why "));
                 let expected = &expected;
-                for (at, (transport, reply)) in servers.ask_all(&case, question).await.into_iter().enumerate()
-                {
+                let replies = match &clock {
+                    Some(clock) => clock.run(&case.title, servers.ask_all(&case, question)).await,
+                    None => servers.ask_all(&case, question).await,
+                };
+                for (at, (transport, reply)) in replies.into_iter().enumerate() {
                     let outdated = expected_without_servers(expected, reply.as_deref());
                     let is_marked = outdated.last().is_some_and(|line| STALE.contains(&&**line));
                     marked += usize::from(is_marked);
@@ -211,6 +217,7 @@ impl Case {
             recursors: Vec::new(),
             fallback: Vec::new(),
             forward: Vec::new(),
+            needs_timers: false,
             queries: Vec::new(),
         };
         fixture
@@ -289,6 +296,7 @@ impl Case {
                 files.read(&[directory.into()], &["consul."], true);
                 self.zones = files.zones(self.recursors.is_empty());
             }
+            ["clock", "runs"] => self.needs_timers = true,
             ["set", key, value] => self.set(key, value),
             _ => panic!("{}: {}: not understood: {line}", self.file, self.title),
         }
@@ -792,7 +800,8 @@ impl Servers {
         let (stop, mut tasks) = (CancellationToken::new(), tokio::task::JoinSet::new());
         let mut bind = |udp_batch, published: &Published, with: &dyn Fn(Server) -> Server| {
             let transports = TransportSettings::new(&Settings { udp_batch, ..Settings::default() });
-            let server = Server::bind(&[([127, 0, 0, 1], 0).into()],Default::default(),  &transports).unwrap();
+            let server =
+                Server::bind(&[([127, 0, 0, 1], 0).into()], Default::default(), &transports).unwrap();
             let addr = server.addrs()[0];
             let (published, stop) = (published.clone(), stop.clone());
             let server = with(server);
@@ -1090,7 +1099,7 @@ async fn names_of_an_unreachable_datacenter_are_answered_from_its_replica() {
             ..Published::default()
         };
         let transports = TransportSettings::new(&Settings::default());
-        let server = Server::bind(&[([127, 0, 0, 1], 0).into()],Default::default(),  &transports).unwrap();
+        let server = Server::bind(&[([127, 0, 0, 1], 0).into()], Default::default(), &transports).unwrap();
         let (address, forwarder) = (server.addrs()[0], Arc::new(Unreachable(error)));
         let forwarded = ForwardHandler::new(published.clone(), forwarder.clone());
         let (server, stop) = (server.with_datacenter_forwarder(forwarder), stop.clone());
@@ -1170,7 +1179,7 @@ async fn tokens_determine_the_responses_to_forwarded_and_prepared_queries() {
     let (stop, mut tasks) = (CancellationToken::new(), tokio::task::JoinSet::new());
     for (agent, published) in [("server", published), ("client agent", replica)] {
         let transports = TransportSettings::new(&Settings::default());
-        let server = Server::bind(&[([127, 0, 0, 1], 0).into()],Default::default(),  &transports).unwrap();
+        let server = Server::bind(&[([127, 0, 0, 1], 0).into()], Default::default(), &transports).unwrap();
         let (address, stop) = (server.addrs()[0], stop.clone());
         let server = match agent {
             "server" => server.with_datacenter_forwarder(Arc::new(NoServer)),

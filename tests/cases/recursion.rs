@@ -35,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 use crate::support::{DEADLINE, has, query_with_edns, until};
 use crate::{
     support,
+    support::StoppedClock,
     support::upstream::{Script, Upstream},
 };
 
@@ -63,7 +64,7 @@ impl Running {
         let udp_threads = NonZeroUsize::new(2).unwrap();
         let transports =
             TransportSettings { udp_batch, udp_threads, tcp, ..TransportSettings::new(&settings) };
-        let server = Server::bind(&[bound.parse().unwrap()],Default::default(),  &transports).unwrap();
+        let server = Server::bind(&[bound.parse().unwrap()], Default::default(), &transports).unwrap();
         let settings = Arc::new(ArcSwap::from_pointee(settings));
         let published = Published { settings: settings.clone(), ..published() };
         let (addr, shutdown) = (server.addrs()[0], CancellationToken::new());
@@ -220,9 +221,10 @@ async fn responses_are_cached_and_their_ttl_decreases() {
 #[tokio::test]
 async fn expired_responses_are_used_while_all_recursors_fail() {
     let one = Upstream::start(Script::of(&["record example.com. 1 A 203.0.113.9"])).await;
-    let running = Running::start(recursion(&[&one], SHORT));
+    let running = Running::start(recursion(&[&one], FAR));
     running.ask("example.com.").await;
     one.set_script(Script::of(&["silent"]));
+    running.set(recursion(&[&one], SHORT));
     until("an expired response", async || ede(&running.ask("example.com.").await) == Some(3)).await;
     let stale = running.ask("example.com.").await;
     assert_eq!((stale.answers.len(), stale.answers[0].ttl), (1, 30));
@@ -337,14 +339,23 @@ async fn recursor_that_does_not_respond_is_queried_last() {
     let two = Upstream::start(Script::of(&["fill 1"])).await;
     // The second recursor is queried after an eighth of this timeout.
     let running = Running::start(recursion(&[&one, &two], Duration::from_secs(8)));
+    let clock = StoppedClock::stop();
     for number in 0..3 {
-        let reply = running.ask(&format!("n{number}.example.com.")).await;
+        let name = format!("n{number}.example.com.");
+        let pass_time = async {
+            while one.asked().len() == number {
+                tokio::task::yield_now().await;
+            }
+            tokio::time::advance(Duration::from_millis(1001)).await;
+        };
+        let (reply, ()) = clock.run(&name, async { tokio::join!(running.ask(&name), pass_time) }).await;
         assert_eq!(reply.answers.len(), 1);
     }
     assert_eq!((one.asked().len(), two.asked().len()), (3, 3), "both recursors are queried");
     let after = one.asked().len();
-    running.ask("later.example.com.").await;
+    clock.run("a later query", running.ask("later.example.com.")).await;
     assert_eq!(one.asked().len(), after, "a recursor that failed three times is not queried first");
+    drop(clock);
     one.set_script(Script::of(&["fill 1"]));
     let mut number = 0;
     let is_back = async || {

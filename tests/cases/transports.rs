@@ -68,7 +68,8 @@ async fn server_can_listen_on_ipv6() {
     for batch in [true, false] {
         for bound in ["[::1]:0", "[::]:0"] {
             let server = Server::bind(
-                &[bound.parse().unwrap()],Default::default(), 
+                &[bound.parse().unwrap()],
+                Default::default(),
                 &TransportSettings { udp_batch: batch, ..transports() },
             )
             .unwrap();
@@ -94,9 +95,13 @@ fn ipv4_and_ipv6_wildcards_can_use_the_same_port() {
     }
     // Another test may use the free port before this one binds it, so there are several attempts.
     let both = (0..20).any(|_| {
-        let port = Server::bind(&["0.0.0.0:0".parse().unwrap()],Default::default(),  &transports()).unwrap().addrs()[0].port();
+        let port = Server::bind(&["0.0.0.0:0".parse().unwrap()], Default::default(), &transports())
+            .unwrap()
+            .addrs()[0]
+            .port();
         let wildcards = [(Ipv4Addr::UNSPECIFIED, port).into(), (Ipv6Addr::UNSPECIFIED, port).into()];
-        Server::bind(&wildcards,Default::default(),  &transports()).is_ok_and(|server| server.addrs() == wildcards)
+        Server::bind(&wildcards, Default::default(), &transports())
+            .is_ok_and(|server| server.addrs() == wildcards)
     });
     assert!(both);
 }
@@ -108,7 +113,7 @@ async fn server_can_have_several_listeners() {
     if std::net::UdpSocket::bind("[::1]:0").is_ok() {
         asked.push("[::1]:0".parse().unwrap());
     }
-    let server = Server::bind(&asked,Default::default(),  &transports()).unwrap();
+    let server = Server::bind(&asked, Default::default(), &transports()).unwrap();
     let addrs = server.addrs().to_vec();
     assert_eq!(addrs.len(), asked.len());
     let running = Running::run(server);
@@ -374,18 +379,18 @@ async fn connections_are_limited_in_total_and_per_client() {
 
 #[tokio::test]
 async fn error_for_a_used_port_names_the_settings() {
-    let first = Server::bind(&[SEPARATE.parse().unwrap()],Default::default(),  &transports()).unwrap();
+    let first = Server::bind(&[SEPARATE.parse().unwrap()], Default::default(), &transports()).unwrap();
     let taken = first.addrs()[0];
-    let error = Server::bind(&[taken],Default::default(),  &transports()).err().unwrap().to_string();
+    let error = Server::bind(&[taken], Default::default(), &transports()).err().unwrap().to_string();
     for word in [&format!("TCP {taken}"), "in use", "`ports.dns`", "-dns-port", "`lictor.dns.listen`"] {
         assert!(error.contains(word), "{word} in: {error}");
     }
     drop(first);
     let other = std::net::UdpSocket::bind(taken).unwrap();
-    let error = Server::bind(&[taken],Default::default(),  &transports()).err().unwrap().to_string();
+    let error = Server::bind(&[taken], Default::default(), &transports()).err().unwrap().to_string();
     assert!(error.contains(&format!("UDP {taken}")), "{error}");
     drop(other);
-    Server::bind(&[taken],Default::default(),  &transports()).expect("a failed bind closes its sockets");
+    Server::bind(&[taken], Default::default(), &transports()).expect("a failed bind closes its sockets");
 }
 
 /// Afterwards, a socket without SO_REUSEPORT can be bound. This shows that all threads have closed their sockets.
@@ -445,7 +450,7 @@ struct Running {
 
 impl Running {
     fn start(bound: &str, transports: TransportSettings) -> Running {
-        Running::run(Server::bind(&[bound.parse().unwrap()],Default::default(),  &transports).unwrap())
+        Running::run(Server::bind(&[bound.parse().unwrap()], Default::default(), &transports).unwrap())
     }
 
     fn run(server: Server) -> Running {

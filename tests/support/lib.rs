@@ -30,6 +30,7 @@ pub mod resolved;
 pub mod security;
 pub mod site;
 mod skipped;
+mod stopped_clock;
 pub mod system;
 pub mod unbound;
 pub mod upstream;
@@ -39,5 +40,5 @@ pub mod xds;
 
 pub use self::{
     address::*, agent::*, dns::*, envoy::*, example::*, finished::*, folder::*, http::*, kept_logs::*,
-    process::*, require::*, wait::*,
+    process::*, require::*, stopped_clock::*, wait::*,
 };

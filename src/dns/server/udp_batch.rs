@@ -29,6 +29,7 @@ use nix::{
     },
 };
 use socket2::Socket;
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::deferred::DeferredQueries;
@@ -83,10 +84,13 @@ impl Threads {
         let (published, deferred_queries, stopping) =
             (published.clone(), deferred_queries.clone(), self.stopping.clone());
         let cancel_guard = shutdown.clone().drop_guard();
+        let runtime = Handle::current();
         let thread = thread::Builder::new().name(format!("dns-{}", self.handles.len()));
         #[expect(clippy::disallowed_methods, reason = "a simulation has no batches")]
         self.handles.push(thread.spawn(move || {
             let _guard = cancel_guard;
+            // The thread shares caches with the tasks, so it reads the clock of their runtime.
+            let _clock = runtime.enter();
             serve(&socket, waiter.as_ref(), &stopping, &published, &deferred_queries);
         })?);
         Ok(())
