@@ -2,6 +2,7 @@
 //!
 //! It takes the filters and the flags `--exact`, `--skip`, `--list` and `--nocapture` of the standard harness.
 //! `LICTOR_SEEDS` is a seed or a range such as `100..140`, which replaces the seeds of all selected scenarios.
+//! `LICTOR_SEEDS=gate` runs only every third seed of the random faults, and `LICTOR_SEEDS=rest` runs what that leaves out.
 //! `--explore 10m` runs new seeds for that time.
 
 use std::{
@@ -38,6 +39,13 @@ pub struct Scenario {
     pub seeds: Range<u64>,
 }
 
+/// The runs of `.ci/run`, or those that only `.ci/full` has.
+#[derive(Clone, Copy, PartialEq)]
+enum Part {
+    Gate,
+    Rest,
+}
+
 /// Declares the scenarios of a file. Each runs with the seed 0, unless a range follows: `name: 0..10`.
 macro_rules! scenarios {
     ($($name:ident $(: $seeds:expr)?),+ $(,)?) => {
@@ -68,6 +76,11 @@ impl Scenario {
     fn takes_any_seed(&self) -> bool {
         !self.name().starts_with("random::rejections::")
     }
+
+    fn part_of(&self, seed: u64) -> Part {
+        let is_random = self.name().starts_with("random::") && self.takes_any_seed();
+        if is_random && !seed.is_multiple_of(3) { Part::Rest } else { Part::Gate }
+    }
 }
 
 pub fn main(scenarios: &[Scenario]) -> ExitCode {
@@ -88,9 +101,10 @@ pub fn main(scenarios: &[Scenario]) -> ExitCode {
         let first_seed = options.seeds.as_ref().map(|seeds| seeds.start);
         return run_all(Exploration::start([random, others], time, first_seed), options.shows_story);
     }
-    let runs = Vec::from_iter(
+    let mut runs = Vec::from_iter(
         selected.flat_map(|scenario| options.seeds_of(scenario).map(move |seed| (scenario, seed))),
     );
+    runs.retain(|(scenario, seed)| options.part.is_none_or(|part| part == scenario.part_of(*seed)));
     if options.only_lists {
         runs.iter().for_each(|(scenario, seed)| println!("{} (seed {seed}): test", scenario.name()));
         return ExitCode::SUCCESS;
@@ -109,6 +123,7 @@ struct Options {
     only_lists: bool,
     shows_story: bool,
     seeds: Option<Range<u64>>,
+    part: Option<Part>,
     exploration: Option<Duration>,
 }
 
@@ -130,12 +145,18 @@ impl Options {
             }
         }
         let number = |text: &str| {
-            text.parse::<u64>().unwrap_or_else(|_| panic!("LICTOR_SEEDS has {text:?}, expected 7 or 0..100"))
+            text.parse::<u64>()
+                .unwrap_or_else(|_| panic!("LICTOR_SEEDS has {text:?}, expected 7, 0..100, gate or rest"))
         };
-        options.seeds = env::var("LICTOR_SEEDS").ok().map(|text| match text.split_once("..") {
-            Some((start, end)) => number(start)..number(end),
-            None => number(&text)..number(&text) + 1,
-        });
+        match env::var("LICTOR_SEEDS").as_deref() {
+            Err(_) => {}
+            Ok("gate") => options.part = Some(Part::Gate),
+            Ok("rest") => options.part = Some(Part::Rest),
+            Ok(text) => match text.split_once("..") {
+                Some((start, end)) => options.seeds = Some(number(start)..number(end)),
+                None => options.seeds = Some(number(text)..number(text) + 1),
+            },
+        }
         options
     }
 
