@@ -88,7 +88,7 @@ async fn start(size: usize) -> Outcome<Running> {
     let mut tasks = Vec::new();
     let mut pools: Vec<Pool> = Vec::new();
     for at in 0..size {
-        let (pool, task) = Pool::start(settings(at),None,  stop.clone())?;
+        let (pool, task) = Pool::start(settings(at), None, stop.clone())?;
         pools.push(pool);
         tasks.push(task);
     }
@@ -143,7 +143,7 @@ async fn changes(size: usize) -> Outcome<()> {
     })
     .await?;
     let join = usage_per_change(&mut running, async |running, number| {
-        let (pool, task) = Pool::start(settings(size + number),None,  running.stop.clone())?;
+        let (pool, task) = Pool::start(settings(size + number), None, running.stop.clone())?;
         pool.join(vec![running.pools[0].local()]).await.remove(0).1?;
         running.pools.push(pool);
         running.tasks.push(task);

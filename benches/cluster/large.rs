@@ -166,7 +166,9 @@ async fn follow(stop: CancellationToken, received: Arc<Received>) {
     let mut last: Option<ReplicaEnd> = None;
     loop {
         let known = last.as_ref().map(|end| (end.datacenter_id, end.indexes.index));
-        if let Ok(mut stream) = client.replica(ReplicaRequest { known, ..ReplicaRequest::default() }, &[]).await {
+        if let Ok(mut stream) =
+            client.replica(ReplicaRequest { known, ..ReplicaRequest::default() }, &[]).await
+        {
             while let Ok(part) = stream.next().await {
                 received.bytes.fetch_add(part.rows.len() as u64, Relaxed);
                 let Some(end) = part.end else { continue };

@@ -48,7 +48,8 @@ pub fn serve(arguments: &[&str]) -> Outcome<()> {
         Published { catalog: Arc::new(ArcSwapOption::from_pointee(catalog.clone())), ..Published::default() };
     let transports =
         TransportSettings { udp_threads: NonZeroUsize::MIN, ..TransportSettings::new(&Settings::default()) };
-    let server = Server::bind(&[SocketAddr::from((Ipv4Addr::LOCALHOST, port))],Default::default(),  &transports)?;
+    let server =
+        Server::bind(&[SocketAddr::from((Ipv4Addr::LOCALHOST, port))], Default::default(), &transports)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let service = match churn {
         "none" => None,

@@ -229,8 +229,11 @@ fn serve(recursor: SocketAddr) -> Outcome<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let recursion = Recursion { recursors: vec![recursor.into()], ..Recursion::default() };
     let settings = Settings { recursion, ..Settings::default() };
-    let server =
-        Server::bind(&[SocketAddr::from((Ipv4Addr::LOCALHOST, 0))],Default::default(),  &TransportSettings::new(&settings))?;
+    let server = Server::bind(
+        &[SocketAddr::from((Ipv4Addr::LOCALHOST, 0))],
+        Default::default(),
+        &TransportSettings::new(&settings),
+    )?;
     println!("{}", server.addrs()[0]);
     let published = Published {
         catalog: Arc::new(ArcSwapOption::from_pointee(catalog())),

@@ -96,7 +96,8 @@ fn serve(catalog: Catalog, settings: &Settings) -> Outcome<(Served, Published)> 
     let published =
         Published { catalog: Arc::new(ArcSwapOption::from_pointee(catalog)), ..Published::default() };
     let transports = TransportSettings { udp_threads: NonZeroUsize::MIN, ..TransportSettings::new(settings) };
-    let server = Server::bind(&[SocketAddr::from((Ipv4Addr::LOCALHOST, 0))],Default::default(),  &transports)?;
+    let server =
+        Server::bind(&[SocketAddr::from((Ipv4Addr::LOCALHOST, 0))], Default::default(), &transports)?;
     let served = Served { addr: server.addrs()[0], process: process::id(), threads: "dns-0" };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let running = server.run(published.clone(), CancellationToken::new());

@@ -1,20 +1,6 @@
 ---
-# Since 0.4.0, a client agent holds requests while its only server restarts. So it must be upgraded before that server.
-- name: Choose the order
+- name: Upgrade one host after the other, beginning with the servers
   hosts: servers:clients
-  gather_facts: false
-  tasks:
-    - name: Begin with the clients of a single server, and otherwise with the servers
-      ansible.builtin.group_by:
-        key: "{{ 'lictor_first' if is_server != has_one_server else 'lictor_last' }}"
-      vars:
-        is_server: "{{ inventory_hostname in groups.servers }}"
-        datacenters: "{{ groups.servers | map('extract', hostvars) | map(attribute='lictor_datacenter', default='') }}"
-        has_one_server: "{{ datacenters | select('eq', lictor_datacenter | default('')) | list | length == 1 }}"
-      changed_when: false
-
-- name: Upgrade one host after the other
-  hosts: lictor_first:lictor_last
   serial: 1
   become: true
   tasks:

@@ -1,7 +1,7 @@
 name: lictor
 
 x-lictor: &lictor
-  image: lictor:0.4.0
+  image: lictor:0.5.0
 
 x-server: &server
   <<: *lictor

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::{
     acl::programs::create_secret,
     admin_right,
-    client::{Client, Request, if_found},
+    client::{Client, Request},
     cluster::invite::datacenters,
     failure::{Failure, Outcome, ResultExt},
     flags::check_output,
@@ -56,9 +56,8 @@ pub async fn prometheus(client: Client, flags: Prometheus) -> Outcome {
     if has_access_control {
         admin_right::require(&client).await?;
     }
-    let targets: Vec<Value> = if_found(client.read(Request::get(TARGETS_PATH)).await)
-        .context("Error listing the agents")?
-        .ok_or_else(|| Failure::new("This agent needs lictor 0.2.0."))?;
+    let targets: Vec<Value> =
+        client.read(Request::get(TARGETS_PATH)).await.context("Error listing the agents")?;
     let without_https = agents_without_https(&client).await?;
     let datacenter = datacenters(&client).await?.into_iter().next().unwrap_or_default();
 

@@ -231,7 +231,6 @@ async fn hand_over(client: &Client, token: &Token) -> Result<SignIn, Failure> {
         Err(ClientError::Status(409, _)) => {
             Err(Failure::new("This agent has not received the new token; see `lictor status`."))
         }
-        Err(ClientError::Status(404, _)) => Ok(Err(Failure::new("This agent needs lictor 0.2.0."))),
         result => Ok(result.context("Error creating the link")),
     };
     wait_until(COPY_WAIT, QUICK, send).await?

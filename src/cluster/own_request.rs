@@ -218,7 +218,7 @@ mod tests {
         for (sent, text, kind) in [
             (Some("unknown-token"), "reworded", ErrorKind::UnknownToken),
             (Some("denied"), "ACL not found", ErrorKind::Denied),
-            (None, "ACL not found", ErrorKind::UnknownToken),
+            (None, "ACL not found", ErrorKind::Other),
         ] {
             let error = request(text).send_here(&Echo(403, sent)).await.err().unwrap();
             assert_eq!((error.status.as_u16(), error.kind, &*error.text), (403, kind, text));

@@ -71,7 +71,7 @@ fn configuration_in_another_encoding_is_refused_with_a_line() {
         (b"a = 1\n# M\xfcller".into(), 1, "found the byte 0xfc in line 2, as in Latin-1"),
         (b"\xff\xfea\0b".into(), 1, "found invalid UTF-16 in line 1"),
         (utf16(text), 1, "a.hcl:2:1"),
-        (utf32, 1, "a.hcl:2:1"),
+        (utf32, 1, "a.hcl:1:1"),
     ];
     for (bytes, code, expected) in cases {
         std::fs::write(&path, bytes).unwrap();

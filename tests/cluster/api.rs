@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::support::{Agent, DEADLINE, index_in};
+use crate::support::{Agent, DEADLINE, index_in, run_cli};
 
 /// Sends a request and returns the response with its headers.
 fn raw(agent: &Agent, method: &str, path: &str) -> String {
@@ -214,4 +214,14 @@ fn leave_request_gets_a_response_and_stops_the_agent() {
     assert_eq!(agent.exit_code(), Some(0), "{}", agent.log());
     agent.wait_for_log("Gracefully shutting down agent...");
     agent.wait_for_log("Exit code: code=0");
+}
+
+#[test]
+fn json_of_status_has_the_versions() {
+    let version = env!("CARGO_PKG_VERSION");
+    let agent = Agent::start(&["-dev"]);
+    let status: Value = serde_json::from_str(&run_cli(&agent, &["status", "-format=json"]).0).unwrap();
+    assert_eq!(status["LictorVersion"], version);
+    assert_eq!(status["Versions"], json!([{"Version": version, "Agents": 1}]));
+    assert_eq!(status["Problems"], json!([]));
 }

@@ -7,11 +7,8 @@ use serde_json::{Value, json};
 use x509_parser::{extensions::ParsedExtension, pem::parse_x509_pem};
 
 use crate::support::{
-    Agent, DEADLINE,
-    certificate::describe_pem,
-    exchange, exchange_bytes,
-    host::{Host, NAMES, ONE_OF_THREE, addresses, create_datacenter, leader},
-    index_in, lictor_path, program_without_mesh, run_cli, wait_for,
+    Agent, DEADLINE, certificate::describe_pem, exchange, exchange_bytes, host::Host, index_in, run_cli,
+    wait_for,
 };
 
 const ROOTS: &str = "/v1/connect/ca/roots";
@@ -294,31 +291,4 @@ fn secondary_datacenter_follows_a_rotation_and_no_key_leaves_the_servers() {
 
     north.kill();
     assert_eq!(leaf(&client, "cache").matches("BEGIN CERTIFICATE").count(), 3);
-}
-
-#[test]
-#[ignore = "needs .ci/build-release --older"]
-fn authority_is_created_when_the_last_server_is_upgraded_and_outlives_its_leader() {
-    let Some(previous) = program_without_mesh() else { return };
-    let mut hosts = NAMES.map(Host::new);
-    hosts[2].program = previous;
-    create_datacenter(&mut hosts);
-    while leader(&hosts, &hosts[0]) == 2 {
-        hosts[2].transfer_leadership();
-    }
-    hosts[2].wait_for_write("a");
-    let (status, error) = hosts[0].request("GET", ROOTS, "");
-    assert!(status == 500 && error.ends_with("it waits until all servers are upgraded"), "{error}");
-
-    let join = addresses(&hosts);
-    hosts[2].kill();
-    hosts[2].program = lictor_path().into();
-    hosts[2].start(&join, ONE_OF_THREE);
-    let roots = wait_for_roots(&hosts[0], 1);
-    hosts[2].wait_for_voters(&NAMES);
-    let first = leader(&hosts, &hosts[0]);
-    hosts[first].kill();
-    let other = &hosts[(first + 1) % 3];
-    assert_eq!(wait_for_roots(other, 1), roots);
-    assert!(leaf(other, "web").contains("BEGIN CERTIFICATE"));
 }

@@ -4,7 +4,9 @@ use std::{fs, os::unix::fs::PermissionsExt};
 
 use serde_json::{Value, json};
 
-use crate::support::{Agent, Folder, run_cli, wait_for};
+use crate::support::{
+    Agent, Finished, Folder, piped, repository, require, run, run_cli, site::Site, wait_for,
+};
 
 /// Returns settings whose upload is a script. It runs in `folder`, and `$0` is the backup.
 fn settings(folder: &Folder, script: &str, timeout: &str) -> String {
@@ -110,4 +112,33 @@ fn stopping_agent_kills_the_upload_with_its_child_processes() {
     agent.exit_code();
     let command = || fs::read_to_string(format!("/proc/{}/cmdline", pid.trim())).unwrap_or_default();
     wait_for("the end of the child process", || command().is_empty().then_some(()), command);
+}
+
+#[test]
+fn upload_of_the_manual_encrypts_a_backup_with_age() {
+    require!("age");
+    let folder = Folder::new();
+    let (key, snapshot) = (folder.join("backup.key"), folder.join("lictor.snap"));
+    run(piped("age-keygen").arg("-o").arg(&key)).success();
+    let public = run(piped("age-keygen").arg("-y").arg(&key)).success();
+    let page = fs::read_to_string(repository().join("docs/security.md")).unwrap();
+    let example = page.split("```hcl\n").nth(1).unwrap().split("```").next().unwrap();
+
+    let oak = Site::start("oak", &[]);
+    oak.folder.write(
+        "upload.hcl",
+        &example.replace("age1…", public.trim()).replace("/mnt/backups", &folder.display().to_string()),
+    );
+    oak.run_until(&["reload"], Finished::is_success);
+    let decrypt = || {
+        let mut files = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path());
+        let file = files.find(|file| file.to_string_lossy().ends_with(".snap.age"))?;
+        run(piped("age").args(["-d", "-i"]).arg(&key).arg("-o").arg(&snapshot).arg(file))
+            .is_success()
+            .then_some(())
+    };
+    wait_for("an encrypted backup", decrypt, || oak.log());
+    oak.run_until(&["snapshot", "inspect", snapshot.to_str().unwrap()], |it| {
+        it.is_success() && it.stdout.contains("Index")
+    });
 }

@@ -1,15 +1,10 @@
 //! Tests of config entries with several agents: the configuration of servers, other datacenters, and released agents.
 
-use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
-use crate::{
-    replica::wait_for_replica,
-    support::{Agent, host::Host, program_without_mesh, try_request, wait_for},
-};
+use crate::support::{Agent, host::Host, try_request, wait_for};
 
 const SERVER: [&str; 2] = ["-server", "-bootstrap-expect=1"];
-const METRICS: &str = r#"-hcl=telemetry { prometheus_retention_time = "60s" disable_hostname = true }"#;
 /// The splitter comes before the entry that it needs.
 const BOOTSTRAP: &str = r#"-hcl=config_entries {
     bootstrap { kind = "service-splitter", name = "web", splits = [{ weight = 100, service = "new" }] }
@@ -98,39 +93,4 @@ fn unsupported_entry_in_the_configuration_leaves_the_mesh_off() {
     let (status, text) = agent.request("GET", "/v1/connect/ca/roots", "");
     assert_eq!((status, &*text), (500, "Connect must be enabled in order to use this endpoint"));
     wait_for_entries(&agent, &[]);
-}
-
-#[test]
-#[ignore = "needs .ci/build-release --older"]
-fn older_client_agent_keeps_its_replica_while_entries_change() {
-    let Some(previous) = program_without_mesh() else { return };
-    let (mut server, mut old, mut new) =
-        (Host::new("oak"), Host::with_program("elm", &previous), Host::new("fir"));
-    server.start(&[], &[&SERVER[..], &[BOOTSTRAP, METRICS]].concat());
-    server.wait_for_log("agent running!");
-    server.register_web();
-    for client in [&mut old, &mut new] {
-        client.start(&[server.address], &[]);
-        client.wait_for_log("agent running!");
-        client.wait_for_web();
-        wait_for_replica(client);
-    }
-    let copies = || server.metric("lictor_replica_complete_copies_total");
-    wait_for("two replicas", || (copies() >= 2.0).then_some(()), || server.log());
-    let copies_before = copies();
-    write(
-        &server,
-        &json!([{"Kind": "service-defaults", "Name": "db"}, {"Kind": "service-splitter", "Name": "web", "Delete": true}]),
-    );
-    server
-        .put_ok("/v1/catalog/register", r#"{"Node":"db-1","Address":"10.0.0.8","Service":{"Service":"db"}}"#);
-    for client in [&old, &new] {
-        client.wait_for_answers("db.service.consul.", RecordType::A, &["A 10.0.0.8"]);
-    }
-    assert_eq!(old.get("/v1/catalog/service/db").as_array().map(Vec::len), Some(1));
-    assert_eq!(copies(), copies_before, "no replica was replaced");
-    server.kill();
-    for client in [&old, &new] {
-        client.wait_for_addresses("db.service.consul", 1, true);
-    }
 }

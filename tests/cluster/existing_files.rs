@@ -12,7 +12,7 @@ use std::{
 use hickory_proto::rr::RecordType;
 use serde_json::json;
 
-use crate::support::{Agent, DEADLINE, Folder, fresh_address, lictor_path, piped, run_cli, wait_for};
+use crate::support::{Agent, DEADLINE, Folder, fresh_address, lictor_path, piped, wait_for};
 
 const ROOT: &str = "11111111-0000-4000-8000-000000000000";
 

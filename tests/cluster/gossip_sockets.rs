@@ -31,7 +31,7 @@ impl Member {
     fn start(settings: PoolSettings) -> Member {
         let stop = CancellationToken::new();
         let name = settings.node.name.to_string();
-        let (pool, task) = Pool::start(settings,None,  stop.clone()).unwrap();
+        let (pool, task) = Pool::start(settings, None, stop.clone()).unwrap();
         Member { name, pool, stop, task }
     }
 
@@ -454,7 +454,7 @@ async fn second_agent_with_the_same_address_fails_to_start() {
     let first = Member::start(settings("first", address()));
     let mut second = settings("second", first.address().ip());
     second.bind = first.address();
-    let refused = Pool::start(second,None,  CancellationToken::new()).err().unwrap().to_string();
+    let refused = Pool::start(second, None, CancellationToken::new()).err().unwrap().to_string();
     assert!(refused.starts_with(&format!("gossip cannot listen at {}: ", first.address())), "{refused}");
     first.stop().await;
 }

@@ -22,7 +22,7 @@ use self::traffic::{Traffic, exchange, open, start_proxy, start_service, wait_fo
 use crate::support::{
     Agent, DEADLINE, ExampleCluster, Folder, Process, SetOnDrop, cli,
     host::{Host, addresses, leader, three_servers},
-    program_without_mesh, run, run_cli,
+    run, run_cli,
     security::{self, ROOT},
     try_request, wait_for,
 };
@@ -347,39 +347,6 @@ fn sidecar_from_a_file_keeps_its_port_and_leaves_with_a_reload() {
     assert_eq!(host.request("GET", "/v1/agent/service/web-sidecar-proxy", "").0, 404);
     wait_for_output(r#""Port":2,"#);
     host.wait_for_answers("web.virtual.consul.", RecordType::A, &[]);
-}
-
-#[test]
-#[ignore = "needs .ci/build-release --older"]
-fn services_get_virtual_addresses_after_an_upgrade() {
-    let Some(released) = program_without_mesh() else { return };
-    let [mut server, mut old] = ["oak", "ash"].map(|name| Host::with_program(name, &released));
-    let mut new = Host::new("elm");
-    let arguments = ["-server", "-bootstrap-expect=1"];
-    server.start(&[], &arguments);
-    server.wait_for_log("agent running!");
-    old.start(&[server.address], &[r#"-hcl=service { name = "db", port = 1, connect { native = true } }"#]);
-    new.start(&[server.address], &[]);
-    new.wait_for_log("agent running!");
-    new.wait_for_addresses("db.connect.consul.", 1, false);
-
-    server.kill();
-    server.program = new.program.clone();
-    server.start(&[], &[&arguments[..], &[r#"-hcl=lictor { virtual_range = "198.18.0.0/15" }"#]].concat());
-    new.wait_for_answers("db.virtual.consul.", RecordType::A, &["A 198.18.0.1"]);
-    let service = || server.get("/v1/health/connect/db")[0]["Service"].clone();
-    let before = service();
-    assert_eq!(before["TaggedAddresses"]["consul-virtual"], json!({ "Address": "198.18.0.1", "Port": 1 }));
-
-    // After its start, the older agent compares all registrations with the catalog.
-    old.kill();
-    old.start(
-        &[server.address],
-        &["-log-level=debug", r#"-hcl=service { name = "db", port = 1, connect { native = true } }"#],
-    );
-    old.wait_for_log("compared with the catalog: nothing differs");
-    old.wait_for_addresses("db.connect.consul.", 1, false);
-    assert_eq!(service(), before);
 }
 
 /// Runs all commands of the README of the example, in order.

@@ -4,9 +4,7 @@
 use hickory_proto::rr::{Record, RecordType};
 use serde_json::{Value, json};
 
-use crate::support::{
-    Agent, Folder, ask_tcp, host::Host, program_without_mesh, run_cli, try_request, wait_for,
-};
+use crate::support::{Agent, Folder, ask_tcp, host::Host, run_cli, try_request, wait_for};
 
 const SERVER: [&str; 2] = ["-server", "-bootstrap-expect=1"];
 const WEB: &str = "web.service.consul.";
@@ -140,26 +138,4 @@ fn each_agent_answers_with_the_instances_near_itself() {
     for agent in [&north, &client] {
         agent.wait_for_answers("nearest.query.south.consul.", RecordType::A, &["A 10.9.0.1"]);
     }
-}
-
-#[test]
-#[ignore = "needs .ci/build-release --older"]
-fn older_client_agent_keeps_its_replica_when_nodes_have_a_locality() {
-    let Some(previous) = program_without_mesh() else { return };
-    let (mut server, mut old) = (Host::new("oak"), Host::with_program("elm", &previous));
-    let service =
-        r#"-hcl=service { name = "db" address = "10.9.0.1" locality { region = "eu" zone = "z2" } }"#;
-    server.start(&[], &[&SERVER[..], &[&format!("-hcl={}", in_zone(1)), service]].concat());
-    server.wait_for_log("agent running!");
-    (1..=2).for_each(|zone| register(&server, zone, 1, "passing"));
-    wait_for_zone_of_node(&server, "oak", "z1");
-    old.start(&[server.address], &[]);
-    old.wait_for_log("agent running!");
-    let copies = || server.metric("lictor_replica_complete_copies_total");
-    wait_for("a complete copy", || (copies() > 0.0).then_some(()), || server.log());
-    old.wait_for_answers("db.service.consul.", RecordType::A, &["A 10.9.0.1"]);
-    register(&server, 2, 2, "passing");
-    old.wait_for_addresses(WEB, 3, false);
-    assert_eq!(copies(), 1.0, "{}", old.log());
-    assert_eq!(server.get("/v1/catalog/service/db")[0]["ServiceLocality"]["Zone"], "z2");
 }

@@ -153,3 +153,12 @@ fn log_is_sent_to_syslog_as_soon_as_it_runs() {
     assert!(message.starts_with(&format!("<132>lictor[{}]: agent: ", agent.id())), "{message}");
     assert!(message.ends_with(" log lines are missing here, because they could not be written"), "{message}");
 }
+
+#[test]
+fn init_stops_reading_an_endless_input() {
+    let folder = Folder::new();
+    let mut init = piped("sh");
+    let finished =
+        run(init.args(["-c", r#"exec "$0" init -dir "$1" - </dev/zero"#, lictor_path()]).arg(&*folder));
+    assert!(finished.code == Some(1) && finished.stderr.contains("invitation"), "{finished:?}");
+}

@@ -50,7 +50,8 @@ async fn permitted(client: &Client, secret: &str) -> Vec<&'static str> {
     let response = client.http(request, Body::Whole(Default::default()), true, TIME_LIMIT).await;
     add("http", response.map(|(head, _)| head.status != 403));
     let replica = async {
-        let mut parts = client.replica(ReplicaRequest { token: secret, ..ReplicaRequest::default() }, &[]).await?;
+        let mut parts =
+            client.replica(ReplicaRequest { token: secret, ..ReplicaRequest::default() }, &[]).await?;
         let mut text = String::new();
         loop {
             let part = parts.next().await?;

@@ -16,8 +16,8 @@ use crate::support::{
         leader, three_servers,
     },
     lictor_path,
-    load::{check_rolling_restart, wait_for_writes, write_keys},
-    released_program, run_cli, wait_for,
+    load::{wait_for_writes, write_keys},
+    run_cli, wait_for,
 };
 
 #[test]
@@ -60,13 +60,6 @@ fn client_agent_continues_soon_after_its_server_is_frozen() {
     check_failover(&hosts[(frozen + 1) % 3], &fir, || hosts[frozen].signal("STOP"));
     hosts[frozen].signal("CONT");
     hosts[frozen].wait_for_keys(&["b".into(), "c".into()]);
-}
-
-/// Runs servers of both versions together.
-#[test]
-fn rolling_upgrade_from_the_release_loses_no_write_and_no_name() {
-    let Some(previous) = released_program() else { return };
-    check_rolling_restart(&previous);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::support::{
     Agent, Folder, Process, authority::Authority, fresh_address, host::Host, installed, jwt::Issuer,
-    lictor_path, piped, program_without_mesh, request, run, run_cli, security::ROOT, try_request, wait_for,
+    lictor_path, piped, request, run, run_cli, security::ROOT, try_request, wait_for,
 };
 
 /// Returns a command that uses the agent at this address, and does not check for updates.
@@ -118,20 +118,6 @@ fn consul_and_lictor_save_and_restore_snapshots_of_lictor() {
 
     let (server, _client) = datacenter_with_authority();
     check_snapshot(&server, [consul, current, consul]);
-}
-
-#[test]
-#[ignore = "needs .ci/build-release --older"]
-fn older_program_handles_snapshots_without_the_mesh() {
-    let (Some(consul), Some(older)) = (program(), program_without_mesh()) else { return };
-    let (server, client) = datacenter("connect { enabled = false }");
-    check_snapshot(&client, [&older, &older, &older]);
-    check_snapshot(&server, [Path::new(lictor_path()), &older, &consul]);
-
-    let (server, _client) = datacenter_with_authority();
-    let folder = Folder::new();
-    let refused = run(command(&older, server.http()).current_dir(&folder).args(["snapshot", "save", "file"]));
-    assert!(!refused.is_success() && refused.text().contains("format version is 5"), "{}", refused.text());
 }
 
 /// Saves, inspects and restores a snapshot, each with its own program.

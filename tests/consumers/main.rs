@@ -47,7 +47,6 @@ mod resolvers;
 mod service_certificates;
 mod sidecar_unit;
 mod systemd;
-mod templated_policies;
 mod tls;
 mod tools;
 mod validating_recursor;

@@ -17,11 +17,12 @@ fn pages() -> Vec<(PathBuf, String)> {
     let examples = entries("examples").map(|folder| folder.join("README.md")).filter(|path| path.exists());
     let others = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "examples/README.md"]
         .map(PathBuf::from);
-    let notes = ["benches", "src/api/http/page", "src/catalog/federation"].map(PathBuf::from);
+    let notes = ["benches", "tests/sim", "src/api/http/page", "src/catalog/federation"].map(PathBuf::from);
     let notes = entries("src").chain(notes).map(|folder| folder.join("README.md"));
     let notes = notes.filter(|path| path.exists());
     let docs = entries("docs")
         .chain(entries("docs/reference"))
+        .chain(entries("docs/development"))
         .filter(|path| path.extension().is_some_and(|extension| extension == "md"));
     let paths = docs.chain(examples).chain(others).chain(notes);
     paths.map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()

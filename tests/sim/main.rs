@@ -1,5 +1,5 @@
 //! Runs real agents from real configuration in simulated time, while networks, disks, clocks and hosts fail.
-//! `CONTRIBUTING.md` shows how to write a scenario, and how to run more seeds.
+//! `README.md` shows how to write a scenario, and how to run more seeds.
 
 #[macro_use]
 mod runner;

@@ -56,7 +56,7 @@ impl Site {
         Site::new(name).join(arguments)
     }
 
-    /// Adds a server of dc2 that gets all secrets from the primary datacenter, as it does beside a server with 0.3.0.
+    /// Adds a server of dc2 that gets all secrets from the primary datacenter, because it has not stored the link yet.
     pub fn unlinked(name: &'static str, primary: &Site) -> Site {
         let site = Site { command_version: Some(9), ..Site::new(name) };
         let site = site.join(&[&primary.invite(&["-datacenter=dc2"])]);

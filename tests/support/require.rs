@@ -92,35 +92,11 @@ fn existing(path: PathBuf, script: &str) -> Option<PathBuf> {
 
 /// Returns the program of the released commit, which `.ci/build-release` builds. Calls [`skip`] if it is missing.
 pub fn released_program() -> Option<PathBuf> {
-    existing(released_path(), "build-release")
-}
-
-fn released_path() -> PathBuf {
-    match env::var("LICTOR_PREVIOUS") {
+    let path = match env::var("LICTOR_PREVIOUS") {
         Ok(path) => repository().join(path),
         Err(_) => installation().join("previous/lictor"),
-    }
-}
-
-/// Returns 0.1.0, which has no keys of hosts, checks by servers or templates for Nomad.
-pub fn first_released_program() -> Option<PathBuf> {
-    existing(released_path().with_file_name("0.1.0/lictor"), "build-release")
-}
-
-/// Returns 0.2.0, which announces no restart. Its tests run only on request.
-pub fn second_released_program() -> Option<PathBuf> {
-    existing(released_path().with_file_name("0.2.0/lictor"), "build-release --older")
-}
-
-/// Returns a build before 0.1.0 that has no named ports, templated policies, IDs of datacenters or reports of health.
-/// Its tests run only on request, so they have `#[ignore]`.
-pub fn program_without_named_ports() -> Option<PathBuf> {
-    existing(released_path().with_file_name("without-named-ports/lictor"), "build-release --older")
-}
-
-/// Works like [`program_without_named_ports`] for the build before it, which also has no mesh and no localities.
-pub fn program_without_mesh() -> Option<PathBuf> {
-    existing(released_path().with_file_name("without-mesh/lictor"), "build-release --older")
+    };
+    existing(path, "build-release")
 }
 
 /// Returns the folder of `packaging/release` that `LICTOR_FILES` names. The tests of the installation then use its files

@@ -1,6 +1,6 @@
 //! Real agents as `lictor init` sets them up.
 
-use std::{fs, net::Ipv4Addr, process::Command};
+use std::{fs, net::Ipv4Addr, path::PathBuf, process::Command};
 
 use hickory_proto::rr::RecordType;
 use serde_json::Value;
@@ -13,6 +13,8 @@ pub struct Site {
     pub address: Ipv4Addr,
     pub agent: Option<Process>,
     pub folder: Folder,
+    /// Environment variables of the agent and of the commands.
+    pub environment: Vec<(&'static str, PathBuf)>,
 }
 
 impl Site {
@@ -23,7 +25,13 @@ impl Site {
 
     /// Like [`start`](Self::start), with further files in its configuration directory.
     pub fn start_with(name: &'static str, arguments: &[&str], files: &[(&str, &str)]) -> Site {
-        let mut site = Site { name, address: fresh_address(), agent: None, folder: Folder::new() };
+        let mut site = Site {
+            name,
+            address: fresh_address(),
+            agent: None,
+            folder: Folder::new(),
+            environment: Vec::new(),
+        };
         let mut init = site.command(&["init", &format!("-node={name}")]);
         init.args([format!("-bind={}", site.address), format!("-client={}", site.address)]);
         init.arg(format!("-dir={}", site.folder.display())).args(arguments);
@@ -50,7 +58,7 @@ impl Site {
     /// Returns a command as root runs it on this host.
     pub fn command(&self, words: &[&str]) -> Command {
         let mut command = piped(lictor_path());
-        command.args(words).env("LICTOR_DIR", &self.folder);
+        command.args(words).env("LICTOR_DIR", &self.folder).envs(self.environment.iter().cloned());
         command.env_remove("CONSUL_HTTP_ADDR").env_remove("CONSUL_HTTP_TOKEN");
         command
     }

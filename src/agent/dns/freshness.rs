@@ -116,11 +116,10 @@ mod tests {
         let replica = |age: Option<u64>, is_connected: bool| ReplicaState {
             server: is_connected.then(|| ([127, 0, 0, 1], 8300).into()),
             confirmed: age.map(|secs| now - Duration::from_secs(secs)),
+            report_interval: Duration::from_secs(3),
             ..ReplicaState::default()
         };
         let unusable = ReplicaState { is_unusable: true, ..replica(Some(1), true) };
-        let reported =
-            |age| ReplicaState { report_interval: Duration::from_secs(3), ..replica(Some(age), true) };
         let (any, limited) = (dns::Settings::default(), Duration::from_secs(60));
         let limited = dns::Settings { max_stale: limited, ..any.clone() };
         let never = dns::Settings { allow_stale: false, ..any.clone() };
@@ -128,10 +127,8 @@ mod tests {
             (replica(Some(1), true), &any, CatalogState::Current),
             (replica(Some(1), false), &any, CatalogState::Stale),
             // The server has not heard its leader for so long, or the connection is dead.
-            (reported(6), &any, CatalogState::Current),
-            (reported(7), &any, CatalogState::Stale),
-            (replica(Some(24), true), &any, CatalogState::Current),
-            (replica(Some(26), true), &any, CatalogState::Stale),
+            (replica(Some(6), true), &any, CatalogState::Current),
+            (replica(Some(7), true), &any, CatalogState::Stale),
             (replica(Some(50_000), false), &any, CatalogState::Stale),
             (replica(Some(59), false), &limited, CatalogState::Stale),
             (replica(Some(61), false), &limited, CatalogState::Forwarded),

@@ -52,7 +52,7 @@ pub struct EventList {
     pub last_gap: String,
     /// Oldest first.
     pub events: Vec<HistoryEvent>,
-    /// `None` in the response of a server of 0.1.0.
+    /// `None` if the server stores no history, and so does not know its gaps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gaps: Option<Vec<Gap>>,
     /// The cursor for older events. Empty if there are none.

@@ -360,7 +360,7 @@ async fn create(setup: &Setup, before: &Before) -> Result<(), String> {
     report(format!("{} is {role} of {}{address}.", setup.own.node, joined.datacenter));
     report(format!("Wrote {} and {SECRETS}.", setup.layout.file(CONFIG).display()));
     if setup.own.wants_https && !joined.signs_https {
-        report("HTTPS stays off, because the servers were secured by hand, or one of them has 0.1.0.");
+        report("HTTPS stays off, because the servers were secured by hand.");
     }
     Ok(())
 }

@@ -52,7 +52,7 @@ fn push(sim: &mut Sim, rows: Vec<Row>) {
     request(sim, 0, &Request::Push { clock: 0, rows });
 }
 
-/// Asks the first node for all members, as an agent of 0.3.0 does. Returns the size of the reply, and its rows.
+/// Asks the first node for all members. Returns the size of the reply, and its rows.
 fn table(sim: &mut Sim) -> (usize, Vec<Row>) {
     let me = sim.with(1, |machine, _| machine.own_entry().row(0));
     let bytes = request(sim, 0, &Request::Sync { me, join: true, clock: 0, sums: Vec::new() });
@@ -200,7 +200,7 @@ fn table_beyond_the_size_of_a_reply_arrives_in_parts() {
     push(&mut sim, rows);
     sim.run(2 * SECOND);
     let (bytes, rows) = table(&mut sim);
-    assert!((10 << 20..20 << 20).contains(&bytes), "an agent of 0.3.0 refuses {bytes} bytes");
+    assert!((10 << 20..20 << 20).contains(&bytes), "the reply has {bytes} bytes");
     assert_eq!(rows.iter().filter(|row| row.state == State::Alive).count(), 3);
 
     let new = sim.add();

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, fs, sync::Arc};
 use hickory_proto::{op::Message, rr::RData};
 use lictor_catalog::Catalog;
 use lictor_dns::{
-    CatalogState, Datacenter, Datacenters, ForwardError, ForwardHandler, ForwardedQuery, ForwardedResponse,
-    Forwarder, Published, Responder, Settings, UnknownDatacenters, View,
+    CatalogState, Datacenter, Datacenters, ForwardError, ForwardHandler, ForwardedQuery, Forwarder,
+    Published, Responder, Settings, UnknownDatacenters, View,
 };
 
 use super::{Case, ForwardResult, given, question};
@@ -80,33 +80,27 @@ entry {"Kind":"service-splitter","Name":"pay",DNS,"Splits":[{"Weight":90,"Servic
 }
 
 /// A datacenter that gives this result for each query.
-struct Remote(Result<ForwardedResponse, ForwardError>);
+struct Unreachable;
 
-impl Forwarder for Remote {
+impl Forwarder for Unreachable {
     fn ask(&self, _: ForwardedQuery) -> ForwardResult {
-        Box::pin(std::future::ready(self.0.clone()))
+        Box::pin(std::future::ready(Err(ForwardError::Unreachable)))
     }
 }
 
-/// The response of an older server has the instances of the queried service, and not those of the target.
 #[tokio::test]
-async fn target_in_an_unreachable_or_older_datacenter_is_skipped() {
+async fn target_in_an_unreachable_datacenter_is_skipped() {
     let case = case(
         r#"entry {"Kind":"service-resolver","Name":"far",DNS,"Redirect":{"Service":"db","Datacenter":"dc2"}}
 entry {"Kind":"service-resolver","Name":"down",DNS,"Failover":{"*":{"Targets":[{"Service":"db","Datacenter":"dc2"},{"Service":"cache"}]}}}"#,
     );
-    let older = ForwardedResponse { reply: vec![0; 12].into(), ..ForwardedResponse::default() };
     let replica = case.datacenters().get("dc2").unwrap().clone();
     replica.freshness.set(CatalogState::Stale);
-    for (result, other, of_far) in [
-        (Err(ForwardError::Unreachable), Arc::new(Datacenter::new("dc2")), "SERVFAIL"),
-        (Ok(older), Arc::new(Datacenter::new("dc2")), "SERVFAIL"),
-        (Err(ForwardError::Unreachable), replica, "10.2.0.21"),
-    ] {
+    for (other, of_far) in [(Arc::new(Datacenter::new("dc2")), "SERVFAIL"), (replica, "10.2.0.21")] {
         let published = Published::default();
         published.catalog.store(Some(Arc::new(case.catalog.clone())));
         published.datacenters.store(Arc::new(Datacenters::new([other], UnknownDatacenters::Missing)));
-        let handler = ForwardHandler::new(published, Arc::new(Remote(result)));
+        let handler = ForwardHandler::new(published, Arc::new(Unreachable));
         for (name, expected) in [("far", of_far), ("down", "10.9.0.5")] {
             let query = ForwardedQuery {
                 packet: question(&format!("{name}.service.consul A")).packet.into(),

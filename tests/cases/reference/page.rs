@@ -10,7 +10,8 @@ use std::{
 };
 
 /// The text of a page before this line is written by hand.
-const MARK: &str = "<!-- The rest of this page is generated. CONTRIBUTING.md says how to change it. -->\n";
+const MARK: &str =
+    "<!-- The rest of this page is generated. docs/development/recipes.md says how to change it. -->\n";
 
 pub struct Section {
     pub title: String,

@@ -227,18 +227,9 @@ fn files_of_init(host: &Host) -> String {
     host.sh("find /etc/lictor.d -printf '%p %u %g %m\\n' | sort; find /etc/lictor.d -type f | sort | xargs md5sum").success()
 }
 
-/// The last step of 0.1.0 fails if a lease replaces `resolv.conf` meanwhile. Then this does what its error says.
-fn init_with_release(host: &Host, line: &str, invitation: &str) {
-    let finished = host.type_line(line, invitation);
-    if !finished.is_success() {
-        assert_fails(&finished, &["Run the same command again, or `lictor dns install`"]);
-        host.wait_for("lictor dns install -apply", "succeeded");
-    }
-}
-
 #[test]
 fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
-    if !packages::add_released() {
+    if !packages::add_previous() {
         return;
     }
     Lab::run(|lab| {
@@ -262,17 +253,20 @@ fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
         // One host has the unit of the examples, one has no unit, and the others have the package.
         let has_package = |host: &&Host| !["ash", "fir"].contains(&host.name);
         on_all(hosts.iter().filter(has_package), |host| {
-            drop(host.sh("apt-get -qq install /packages/released.deb").success())
+            drop(host.sh("apt-get -qq install /packages/previous.deb").success())
         });
         on_all([ash, fir], |host| {
-            drop(host.sh("install /packages/released /usr/local/bin/lictor").success())
+            drop(host.sh("install /packages/previous /usr/local/bin/lictor").success())
         });
-        ash.sh("cp /packages/released.service /etc/systemd/system/lictor.service; systemctl daemon-reload")
+        ash.sh("cp /packages/previous.service /etc/systemd/system/lictor.service; systemctl daemon-reload")
             .success();
-        init_with_release(oak, "sudo lictor init", "");
+        oak.type_line("sudo lictor init", "").success();
         let invitation = invite(oak, "-uses 5");
-        on_all(&hosts[1..], |host| init_with_release(host, "sudo lictor init -", &invitation));
+        on_all(&hosts[1..], |host| drop(host.type_line("sudo lictor init -", &invitation).success()));
         elm.sh(&format!("{WEB}; cp /run/web.hcl /etc/lictor.d; lictor reload")).success();
+
+        let ports = |host: &Host| host.sh("ss -Hltn | grep -o ':8[0-9][0-9][0-9] ' | sort -u").success();
+        let ports_before = hosts.each_ref().map(ports);
 
         // The steps of "Upgrade", with the answer that would replace a configuration file.
         let page = std::fs::read_to_string(repository().join("docs/upgrade.md")).unwrap();
@@ -300,16 +294,15 @@ fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
                 }
             }
         }
-        oak.wait_for("lictor status", "lictor 0.4.0 on all agents");
+        oak.wait_for("lictor status", concat!("lictor ", env!("CARGO_PKG_VERSION"), " on all agents"));
         renew(lab, &hosts, SECOND_NAME_SERVER, &leases);
         drop(first_server);
         wait_until_well(&hosts, 2, "192.0.2.2");
         for host in &hosts {
             let unit = host.sh("systemctl show -p StartLimitIntervalUSec -p ExecReload lictor").success();
             assert!(unit.contains("StartLimitIntervalUSec=0") && unit.contains("validate"), "{unit}");
-            let ports = host.sh("ss -ltn").success();
-            assert!(ports.contains(":8500") && !ports.contains(":8501"), "an upgrade opens no port: {ports}");
         }
+        assert_eq!(hosts.each_ref().map(ports), ports_before, "an upgrade opens no port");
 
         renew(lab, &hosts, FIRST_NAME_SERVER, &leases);
         let _first_server = lab.name_server(FIRST_NAME_SERVER, "192.0.2.1");

@@ -39,7 +39,7 @@ pub fn end_loop(host: &Host, name: &str) {
 }
 
 #[test]
-fn upgrade_restores_the_own_name_and_keeps_the_address_for_containers() {
+fn upgrade_keeps_the_own_name_and_the_address_for_containers() {
     if !packages::add_previous() {
         return;
     }
@@ -57,7 +57,7 @@ fn upgrade_restores_the_own_name_and_keeps_the_address_for_containers() {
             host.sh("dpkg -i /packages/previous.deb; lictor init; echo nameserver 169.254.86.53 >/root/box
                 ln -s /bin/true /usr/bin/dockerd; lictor dns install -containers -apply")
                 .success();
-            host.wait_for(own_addresses, "169.254.86.53");
+            host.wait_for(as_container, "10.98.0.");
             start_loop(host, "lookups", &format!("getent hosts consul.service.consul && {as_container}"));
             host.sh(&format!("{PACKAGE}; systemctl restart lictor; lictor init")).success();
             wait_for_rounds(host, "lookups", 5);

@@ -3,14 +3,11 @@
 use std::{fs, path::Path, process::Command, sync::Once};
 
 use crate::support::{
-    ARCHITECTURE, Folder, first_released_program, lictor_path, release_file, release_name, released_program,
-    repository, run, second_released_program,
+    ARCHITECTURE, Folder, lictor_path, release_file, release_name, released_program, repository, run,
 };
 
 const FOLDER: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/hosts");
-const RELEASED_COMMIT: &str = "4276c13d";
-const SECOND_COMMIT: &str = "818bc475";
-const PREVIOUS_COMMIT: &str = "56f880c4";
+const RELEASED_COMMIT: &str = "2ec87014";
 
 /// Returns the folder with `lictor` and `lictor.deb`. The package also has the name that the manual uses.
 pub fn folder() -> &'static Path {
@@ -30,35 +27,24 @@ pub fn folder() -> &'static Path {
     folder
 }
 
-/// Adds `released` and `released.deb`, with the scripts of that commit. Returns `false` if its program is missing.
-pub fn add_released() -> bool {
-    static IS_BUILT: Once = Once::new();
-    let Some(program) = first_released_program() else { return false };
-    IS_BUILT.call_once(|| build_commit(RELEASED_COMMIT, &program, "released"));
-    true
-}
-
-/// Adds 0.2.0 as `second.deb`, for one test. Returns `false` if its program is missing.
-pub fn add_second() -> bool {
-    second_released_program().inspect(|program| build_commit(SECOND_COMMIT, program, "second")).is_some()
-}
-
-/// Adds 0.3.0 as `previous.deb`. Returns `false` if its program is missing.
+/// Adds the released program as `previous` and `previous.deb`, with the scripts of its commit. Returns `false` if it is
+/// missing.
 pub fn add_previous() -> bool {
     static IS_BUILT: Once = Once::new();
     let Some(program) = released_program() else { return false };
-    IS_BUILT.call_once(|| build_commit(PREVIOUS_COMMIT, &program, "previous"));
-    true
-}
-
-fn build_commit(commit: &str, program: &Path, name: &str) {
-    let source = Folder::new();
-    let script = r#"git archive "$1" packaging examples docs '*.md' Cargo.toml LICENSE-MIT | tar -x -C "$2""#;
-    run(Command::new("sh").args(["-ec", script, "sh", commit]).arg(&source).current_dir(repository()))
+    IS_BUILT.call_once(|| {
+        let source = Folder::new();
+        let script =
+            r#"git archive "$1" packaging examples docs '*.md' Cargo.toml LICENSE-MIT | tar -x -C "$2""#;
+        run(Command::new("sh")
+            .args(["-ec", script, "sh", RELEASED_COMMIT])
+            .arg(&source)
+            .current_dir(repository()))
         .success();
-    fs::copy(source.join("examples/systemd/lictor.service"), folder().join(format!("{name}.service")))
-        .unwrap();
-    build(&source, program, name);
+        fs::copy(source.join("examples/systemd/lictor.service"), folder().join("previous.service")).unwrap();
+        build(&source, &program, "previous");
+    });
+    true
 }
 
 /// The package is not compressed, because that would take most of the time.

@@ -42,11 +42,7 @@ fn survivors_of_the_first_datacenter_grow_and_take_over_without_a_failed_request
             start_loop(client, "requests", &format!("{} | grep {}", request(datacenter), server.name));
         }
 
-        // The role cannot move while a server has the previous release.
-        upgrade(far);
-        upgrade(oak);
-        oak.wait_for("! lictor operator primary move -yes dc2", "dc3");
-        upgrade(bay);
+        [&*far, oak, bay].into_iter().for_each(upgrade);
         for host in survivors {
             host.wait_for("lictor operator primary show", "dc2, dc3");
         }

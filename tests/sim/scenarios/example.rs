@@ -1,4 +1,4 @@
-//! The scenario of `CONTRIBUTING.md`.
+//! The scenario of `tests/sim/README.md`.
 
 use crate::world::World;
 

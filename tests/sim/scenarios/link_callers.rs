@@ -12,11 +12,11 @@ use super::{
 };
 use crate::{
     site::{Site, sleep},
-    support::{Process, system::thread},
+    support::{Process, system::thread, wait_for},
 };
 use lictor_admission::InvitationLine;
 use lictor_catalog::{
-    AclRow, HostAgent, Secret, Token,
+    AclRow, Secret, Token,
     federation::{DataVersion, GlobalData, OutboxRow, PrimaryRole},
     msgpack,
 };
@@ -27,6 +27,7 @@ scenarios![
     only_servers_of_an_invited_datacenter_get_a_copy,
     rotation_requires_a_known_key,
     older_servers_take_no_part_in_the_link,
+    datacenter_that_is_too_old_for_the_acls_is_a_problem_at_the_primary,
     waiting_request_of_a_removed_datacenter_gets_no_copy,
     datacenter_removes_only_its_own_hosts,
 ];
@@ -166,6 +167,24 @@ fn older_servers_take_no_part_in_the_link() {
     assert!(
         matches!(ask(oak.address, join), Ok(HostResponse::Refused(text)) if text.contains("has sent no key"))
     );
+}
+
+fn datacenter_that_is_too_old_for_the_acls_is_a_problem_at_the_primary() {
+    let oak = Site::joined("oak", &[]);
+    let mut far = Site::unlinked("far", &oak);
+    far.command_version = Some(8);
+    far.restart();
+    let templated = serde_json::json!({"TemplatedPolicies": [{"TemplateName": "builtin/nomad-client"}]});
+    let token = oak.administer("/v1/acl/token", &templated)["SecretID"].as_str().unwrap().to_string();
+    let status = || oak.run(&["status"]);
+    let is_reported = || Some(status()).filter(|it| it.stdout.contains("revocations"));
+    assert_eq!(wait_for("the problem", is_reported, || status().text()).code, Some(1));
+
+    far.command_version = None;
+    far.restart();
+    wait_for("the end of the problem", || status().is_success().then_some(()), || status().text());
+    let (status, copied) = far.request(&token, "GET", "/v1/acl/token/self", "");
+    assert!(status == 200 && copied.contains("builtin/nomad-client"), "{status} {copied}");
 }
 
 /// The request has come through another server, so the removal does not close its connection.

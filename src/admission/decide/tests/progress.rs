@@ -30,11 +30,10 @@ fn change_waits_for_the_hosts_that_it_would_cut_off() {
     for (node, tag, goal, is_awaited) in [
         ("ash", (TAG, "7.2"), rotating, true),
         ("ash", (TAG, "7.3"), rotating, false),
-        ("ash", ("lictor", "0.1.0"), unmanaged, true),
-        ("ash", ("lictor", "0.2.0"), unmanaged, false),
-        ("uninvited", ("lictor", "0.2.0"), unmanaged, true),
-        ("uninvited", ("lictor", "0.2.0"), rotating, false),
-        ("unregistered", ("lictor", "0.1.0"), unmanaged, false),
+        ("ash", ("lictor", "0.4.0"), unmanaged, false),
+        ("uninvited", ("lictor", "0.4.0"), unmanaged, true),
+        ("uninvited", ("lictor", "0.4.0"), rotating, false),
+        ("unregistered", ("lictor", "0.4.0"), unmanaged, false),
     ] {
         let members = Members::from_iter([member(node, ADDRESS, Status::Alive, &[tag])]);
         assert_eq!(!awaited_hosts(&catalog, "dc1", &members, goal).is_empty(), is_awaited, "{node} {tag:?}");

@@ -66,11 +66,12 @@ fn another_datacenter_is_judged_by_its_own_agents() {
 }
 
 #[test]
-fn problems_of_older_servers_get_a_severity_and_are_listed_once() {
+fn problems_of_servers_get_a_severity_and_are_listed_once() {
     let status = judge(|facts| {
         facts.agent_problems.push(Problem::new(Code::ReloadFailed, "text"));
-        let list = ["work_fails", "security_ignored", "later"]
-            .map(|kind| json!({"Kind": kind, "Node": "", "Text": "text"}));
+        let list =
+            [("work_fails", "reload_failed"), ("security_ignored", "security_ignored"), ("later", "later")]
+                .map(|(kind, code)| json!({"Kind": kind, "Code": code, "Node": "", "Text": "text"}));
         facts.server_problems = from_value(json!(list)).unwrap();
     });
     let found = Vec::from_iter(status.problems.iter().map(|problem| (&*problem.code, problem.severity)));

@@ -26,8 +26,6 @@ pub struct Fleet<'a> {
 pub enum Product {
     Current,
     Release,
-    /// 0.2.0.
-    SecondRelease,
     Consul,
 }
 
@@ -79,7 +77,6 @@ impl<'a> Fleet<'a> {
         match product {
             Product::Current => set_up_lictor(&fleet.hosts, "lictor"),
             Product::Release => set_up_lictor(&fleet.hosts, "previous"),
-            Product::SecondRelease => set_up_lictor(&fleet.hosts, "second"),
             Product::Consul => on_all(&fleet.hosts, set_up_consul),
         }
         fleet.token = fleet.hosts[0].sh("cat /etc/lictor.d/keys/admin.token").stdout.trim().into();

@@ -6,7 +6,7 @@ mod playbook;
 
 use std::fs;
 
-use self::fleet::{Fleet, Product, SERVERS, now};
+use self::fleet::{Fleet, Product, now};
 use super::{BARE, add_drop_in, assert_fails, boot, kind::Kind, lab::Lab, packages};
 use crate::support::repository;
 
@@ -30,23 +30,6 @@ fn upgrade_steps(heading: &str, skipped: &str) -> String {
         "cd /packages\n{}",
         Vec::from_iter(lines).join("\n").replace("apt install", "apt install --reinstall")
     )
-}
-
-#[test]
-#[ignore = "needs .ci/build-release --older"]
-fn upgrade_from_0_2_0_loses_no_request_of_other_hosts() {
-    if !packages::add_second() {
-        return;
-    }
-    Lab::run_first(|lab| {
-        // The agent of 0.2.0 closes its sockets, so only the lookups of its own host may fail.
-        let fleet = Fleet::start(lab, Product::SecondRelease, Kind::Resolved);
-        for at in 0..fleet.hosts.len() {
-            let skipped = if at < SERVERS { "only on a client agent" } else { "only on a server" };
-            let losses = fleet.restart(at, &upgrade_steps("## From 0.2.0", skipped));
-            assert!(losses.elsewhere.is_empty() && !losses.has_lost_session, "host {at}: {losses:?}");
-        }
-    });
 }
 
 #[test]

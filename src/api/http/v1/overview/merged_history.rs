@@ -12,7 +12,7 @@ use crate::http::health_history::{
 
 /// A response from the history of one server.
 pub trait History: Clone + Serialize + DeserializeOwned {
-    /// Returns the start of that history, and its gaps. `None` for a server of 0.1.0.
+    /// Returns the start of that history, and its gaps. `None` if the server does not know them.
     fn coverage(&self) -> Option<(Time, &[Gap])>;
 
     /// Returns the time from which this response has all changes outside the gaps, with their indexes.

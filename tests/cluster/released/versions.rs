@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, net::Ipv4Addr, path::Path};
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, Finished, host::Host, lictor_path, piped, released_program, repository, run, run_cli, wait_for,
+    Agent, Finished, host::Host, lictor_path, piped, released_program, repository, run, wait_for,
 };
 
 const CURRENT: &str = env!("CARGO_PKG_VERSION");
@@ -62,15 +62,6 @@ fn start(host: &mut Host, join: &[Ipv4Addr], arguments: &[&str]) {
     host.start(join, arguments);
     host.agent = host.agent.take().map(Agent::running);
     host.wait_for_write("ready");
-}
-
-#[test]
-fn json_of_status_has_the_versions() {
-    let agent = Agent::start(&["-dev"]);
-    let status: Value = serde_json::from_str(&run_cli(&agent, &["status", "-format=json"]).0).unwrap();
-    assert_eq!(status["LictorVersion"], CURRENT);
-    assert_eq!(status["Versions"], json!([{"Version": CURRENT, "Agents": 1}]));
-    assert_eq!(status["Problems"], json!([]));
 }
 
 #[test]
@@ -136,44 +127,6 @@ fn status_of_a_server_names_the_released_servers_of_other_datacenters() {
     wait_for_status(current, &oak, &[&format!("lictor {CURRENT} on all agents\n"), &note]);
 }
 
-#[test]
-fn default_intention_policy_is_a_problem_until_all_agents_know_it() {
-    let Some(released) = released_program() else { return };
-    let current = Path::new(lictor_path());
-    let deny = r#"-hcl=default_intention_policy = "deny""#;
-    let [mut oak, mut fir] = ["oak", "fir"].map(Host::unsecured);
-    oak.program = released;
-    start(&mut oak, &[], SERVER);
-    start(&mut fir, &[oak.address], &[deny]);
-
-    let status = shell(current, &fir, "lictor status");
-    let row = status.stdout.lines().find(|line| line.contains("too old for default_intention_policy"));
-    assert!(status.code == Some(1) && row.is_some_and(|row| row.contains("oak")), "{}", status.text());
-
-    restart(&mut oak, current, &[fir.address], &[SERVER, &[deny]].concat());
-    wait_for_status(current, &fir, &["2 of 2 healthy"]);
-}
-
-#[test]
-fn released_server_gets_no_report_about_names() {
-    let Some(released) = released_program() else { return };
-    let (mut oak, mut fir) = (Host::with_program("oak", &released), Host::new("fir"));
-    start(&mut oak, &[], SERVER);
-    start(&mut fir, &[oak.address], &[]);
-    oak.register_web();
-    fir.wait_for_web();
-    let failures = fir.metric("consul_client_rpc_failed");
-
-    // This check expires only after a report would have been due.
-    fir.put_ok("/v1/agent/check/register", r#"{"Name":"clock","TTL":"15s","Status":"passing"}"#);
-    let has_expired = || {
-        fir.wait_for_web();
-        (fir.get("/v1/agent/checks")["clock"]["Status"] == "critical").then_some(())
-    };
-    wait_for("the end of the TTL", has_expired, || fir.log());
-    assert_eq!(fir.metric("consul_client_rpc_failed"), failures);
-}
-
 /// Returns whether `new` has all keys and items of `old`, with the same values.
 fn extends(new: &Value, old: &Value) -> bool {
     match (new, old) {
@@ -227,10 +180,8 @@ fn both_commands_agree_at_both_agents_whichever_is_upgraded() {
                 metrics.lines().filter_map(|line| line.strip_prefix("lictor_problems{")?.split('}').next());
             BTreeSet::from_iter(series.map(String::from))
         });
-        let [mut expected, current] = if server == released { [of_oak, of_fir] } else { [of_fir, of_oak] };
+        let [expected, current] = if server == released { [of_oak, of_fir] } else { [of_fir, of_oak] };
         assert!(!expected.is_empty());
-        // The only new kind since the release.
-        expected.insert(r#"kind="role_holders""#.into());
         assert_eq!(current, expected);
     }
 }

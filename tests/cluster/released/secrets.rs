@@ -1,4 +1,4 @@
-//! Real processes for `docs/security.md`: datacenters of the released program are upgraded and rotated, and `age` encrypts a backup.
+//! Hosts from `lictor init` of the released program are upgraded, removed, restored and rotated.
 
 use std::{
     fs,
@@ -18,8 +18,8 @@ use serde_json::Value;
 use crate::{
     mesh_proxy::traffic::{exchange, start_service},
     support::{
-        DEADLINE, Finished, Folder, Process, exchange_tcp, first_released_program, fresh_address, has,
-        lictor_path, piped, poll, query, released_program, repository, run, wait_for,
+        DEADLINE, Finished, Folder, Process, exchange_tcp, fresh_address, lictor_path, piped, poll, query,
+        released_program, run, wait_for,
     },
 };
 
@@ -170,14 +170,13 @@ fn released_server_joins_after_a_restore_and_follows_the_next_one() {
 
     let elm = Site::join("elm", &released, &[&oak.invite(&["-server"])]);
     elm.run_until(&["kv", "get", &admin, "-stale", "name"], "second");
-    let restored = run(&mut oak.command(&["snapshot", "restore", &file])).success();
-    assert!(restored.contains("a server runs 0.3.0"), "{restored}");
+    run(&mut oak.command(&["snapshot", "restore", &file])).success();
     elm.run_until(&["kv", "get", &admin, "-stale", "name"], "first");
 }
 
 #[test]
 fn released_datacenters_are_upgraded_and_rotated_under_load() {
-    let Some(released) = first_released_program() else { return };
+    let Some(released) = released_program() else { return };
     let oak = Site::join("oak", &released, &[]);
     let invitation = oak.invite(&["-uses=3"]);
     let [ash, mut fir, gone] = ["ash", "fir", "gone"].map(|name| Site::join(name, &released, &[&invitation]));
@@ -215,24 +214,18 @@ fn released_datacenters_are_upgraded_and_rotated_under_load() {
         }
         let [oak, far, ash] = &sites;
 
-        // A host that is off has last run 0.1.0.
-        assert!(oak.run_until(&["remove", "gone"], "").contains("This waits for fir in dc1"));
-        drop(gone);
-        let refused = run(&mut oak.command(&["rotate", "-yes"]));
-        assert!(!refused.is_success() && refused.stderr.contains("fir in dc1"), "{}", refused.text());
-        let status = || run(&mut oak.command(&["status"])).text();
-        wait_for("the note", || status().contains("this waits for fir in dc1").then_some(()), status);
-        far.run_until(&["status"], "security_ignored");
-        assert_eq!(ash.keys(), first_keys);
-
         fir.upgrade();
+        let removal = oak.run_until(&["remove", "gone"], "");
+        drop(gone);
         let has_new_key = |site: &&Site| site.keys().len() == 1 && site.keys() != first_keys;
-        wait_for("new keys", || [oak, far, ash, &fir].iter().all(has_new_key).then_some(()), status);
-        assert!(!oak.run_until(&["status"], "").contains("security_ignored"));
-        assert_eq!(ash.read("keys/host.key"), ash.read("data/host.key"));
+        wait_for(
+            "new keys",
+            || [oak, far, ash, &fir].iter().all(has_new_key).then_some(()),
+            || removal.clone(),
+        );
 
+        // A host with the released program can still join.
         let late = Site::join("late", &released, &[&oak.invite(&[])]);
-        wait_for("the note", || status().contains("this waits for late in dc1").then_some(()), status);
         let removal = oak.run_until(&["remove", "late"], "");
         assert!(removal.contains("The gossip key has changed."), "{removal}");
         drop(late);
@@ -280,44 +273,6 @@ fn start_mesh(server: &Site, app: &Site, db: &Site) -> (SocketAddr, [Process; 2]
         || proxies.iter().map(Process::log).collect(),
     );
     (upstream, proxies)
-}
-
-#[test]
-fn init_stops_reading_an_endless_input() {
-    let folder = Folder::new();
-    let mut init = piped("sh");
-    let finished =
-        run(init.args(["-c", r#"exec "$0" init -dir "$1" - </dev/zero"#, lictor_path()]).arg(&*folder));
-    assert!(finished.code == Some(1) && finished.stderr.contains("invitation"), "{finished:?}");
-}
-
-#[test]
-fn upload_of_the_manual_encrypts_a_backup_with_age() {
-    if !has("age") {
-        return;
-    }
-    let folder = Folder::new();
-    let (key, snapshot) = (folder.join("backup.key"), folder.join("lictor.snap"));
-    run(piped("age-keygen").arg("-o").arg(&key)).success();
-    let public = run(piped("age-keygen").arg("-y").arg(&key)).success();
-    let page = fs::read_to_string(repository().join("docs/security.md")).unwrap();
-    let example = page.split("```hcl\n").nth(1).unwrap().split("```").next().unwrap();
-
-    let oak = Site::join("oak", Path::new(lictor_path()), &[]);
-    oak.folder.write(
-        "upload.hcl",
-        &example.replace("age1…", public.trim()).replace("/mnt/backups", &folder.display().to_string()),
-    );
-    oak.run_until(&["reload"], "");
-    let decrypt = || {
-        let mut files = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path());
-        let file = files.find(|file| file.to_string_lossy().ends_with(".snap.age"))?;
-        run(piped("age").args(["-d", "-i"]).arg(&key).arg("-o").arg(&snapshot).arg(file))
-            .is_success()
-            .then_some(())
-    };
-    wait_for("an encrypted backup", decrypt, || oak.agent.as_ref().unwrap().log());
-    oak.run_until(&["snapshot", "inspect", snapshot.to_str().unwrap()], "Index");
 }
 
 /// Production, the drill and the client agent all run the released program, until the client agent is moved back.
