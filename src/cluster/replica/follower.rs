@@ -36,8 +36,12 @@ use lictor_catalog::{
     Text, Topic,
 };
 use lictor_io::{
-    health_timers::REPLICA_LAG_MAX, health_timers::REPLICA_REPORT_INTERVAL, mutex::lock, problems::Code,
-    supervisor::Supervisor, task::spawn_blocking, telemetry::Metric,
+    health_timers::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL},
+    mutex::lock,
+    problems::Code,
+    supervisor::Supervisor,
+    task::spawn_blocking,
+    telemetry::Metric,
 };
 use lictor_raft::{
     encoded::replica_row_bytes,

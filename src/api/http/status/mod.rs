@@ -1,7 +1,7 @@
 //! The status of a datacenter: what fails, and the verdict. An agent serves it as `/v1/agent/status`.
 //!
 //! [`gather()`] reads the [`Facts`] from other routes, and [`Status::judge`] decides without I/O. So
-//! `lictor status` can run both itself for an agent that lacks the route.
+//! `lictor status` can run both itself for an agent that blocks the route.
 
 mod gather;
 pub(crate) mod lost_primary;

@@ -348,8 +348,10 @@ impl Plan<'_> {
         let Some(server) = server else { return Ok(None) };
         let edit = |text: &str| edited_original(text, &saved, &format!("nameserver {}", server.ip()));
         // Bytes that are not UTF-8 are not compared, because 0.4.0 has replaced them in our file.
-        let is_edited = edit(&String::from_utf8_lossy(&current.bytes())).is_some();
-        let (true, Some(text)) = (is_edited, edit(&current.text)) else { return Ok(None) };
+        if edit(&String::from_utf8_lossy(&current.bytes())).is_none() {
+            return Ok(None);
+        }
+        let Some(text) = edit(&current.text) else { return Ok(None) };
         original.text = text;
         original.is_latin1 = current.is_latin1;
         self.set(BACKUP_PATH, State::File(original.clone()))?;
