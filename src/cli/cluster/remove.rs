@@ -200,7 +200,7 @@ async fn follow_key_change(client: &Client, was_invited: bool, advice: &str) -> 
     let conclude = async || match secrets.read(client).await {
         Err(ClientError::Status(400..500, _)) | Ok(Overview { invited: false, .. }) => Ok(by_hand()),
         Ok(overview) if !overview.old_hosts.is_empty() => Ok(print(format_args!(
-            "The gossip key is unchanged, so it can still be used to pose as any host. The servers change it once all hosts can fetch the new one from them.\nThis waits for {}. Start them with this version, or remove them.",
+            "The gossip key is unchanged, so it can still be used to pose as any host. The servers change it once all hosts can fetch the new one from them.\nThis waits for {}. Upgrade and start them, or remove them.",
             secrets::list(&overview.obstacles())
         ))),
         // Other members refuse an agent without an invitation.

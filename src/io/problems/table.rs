@@ -591,7 +591,7 @@ table! {
     SecurityIgnored = "security_ignored", Note, is_counted: true {
         GossipKeyUnmanaged = "gossip_key_unmanaged",
             "the gossip key can pose as any host, and neither `lictor remove` nor `lictor rotate` changes it",
-            "start the hosts that have no key yet with this version, and invite or remove the others";
+            "upgrade and start the hosts that have no key yet, and invite or remove the others";
         SecurityKeysIgnored = "security_keys_ignored",
             "some settings do not secure this agent, because of -ignore-security-key",
             "replace these settings, and remove the flag";

@@ -11,7 +11,7 @@ use lictor_catalog::Level;
 use lictor_io::problems::{Code, Severity};
 
 fn member(name: &str, role: &str, status: u8) -> Member {
-    let tags = json!({"role": role, "port": "8300"});
+    let tags = json!({"role": role, "port": "8300", "lictor": "0.4.0"});
     from_value(json!({"Name": name, "Addr": name, "Port": 8301, "Tags": tags, "Status": status})).unwrap()
 }
 

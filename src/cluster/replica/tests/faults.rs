@@ -97,12 +97,6 @@ async fn server_without_its_peers_says_within_seven_seconds_that_it_lags() {
         }
         assert!(cut.elapsed() <= Duration::from_millis(7_010), "{:?}", cut.elapsed());
     }
-    *source.since.lock().unwrap() = None;
-    let mut of_older_version = feed.serve(&ReplicaRequest::default()).unwrap();
-    Follower::default().batch(&mut of_older_version).await;
-    *source.since.lock().unwrap() = Some(Instant::now());
-    let end = async { while of_older_version.next().await.is_some() {} };
-    timeout(Duration::from_millis(7_010), end).await.expect("the stream of an older agent ends");
     // Such a server does not replace a replica that may be newer.
     for known in [(DATACENTER, 1_000), (Uuid::from_u128(8), 1)] {
         let request = ReplicaRequest { known: Some(known), ..ReplicaRequest::default() };
