@@ -10,6 +10,7 @@ mod client_agents;
 mod config_entries;
 mod datacenters;
 mod forwarded;
+mod history;
 mod intentions;
 mod kubernetes_login;
 mod limits;

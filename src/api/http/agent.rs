@@ -135,9 +135,7 @@ pub trait Agent: Send + Sync + 'static {
     fn history_changed(&self) -> Pending<'static, ()>;
 
     /// Returns the history of health. Only servers have one.
-    fn health_history(&self) -> Option<Arc<dyn HealthHistory>> {
-        None
-    }
+    fn health_history(&self) -> Option<Arc<dyn HealthHistory>>;
 
     /// Returns the lookups that hosts have reported. Only servers have them.
     fn names_in_use(&self) -> Option<Arc<dyn super::names::NamesInUse>> {

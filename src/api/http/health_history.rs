@@ -52,9 +52,7 @@ pub struct EventList {
     pub last_gap: String,
     /// Oldest first.
     pub events: Vec<HistoryEvent>,
-    /// `None` if the server stores no history, and so does not know its gaps.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub gaps: Option<Vec<Gap>>,
+    pub gaps: Vec<Gap>,
     /// The cursor for older events. Empty if there are none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub next: String,

@@ -83,7 +83,7 @@ impl PastEvents {
         };
         let mut writes = write_events::read_or_warn(client).await.into_iter().filter(is_wanted).peekable();
 
-        let mut gaps = pages[0].gaps.iter().flatten().peekable();
+        let mut gaps = pages[0].gaps.iter().peekable();
         for event in pages.iter().rev().flat_map(|page| &page.events) {
             while let Some(gap) = gaps.next_if(|gap| gap.from <= event.time) {
                 print_gap(gap, is_json)?;

@@ -373,6 +373,10 @@ impl Agent for TestAgent {
         }
     }
 
+    fn health_history(&self) -> Option<Arc<dyn lictor_api::http::HealthHistory>> {
+        Some(Arc::new(super::history::LatestHistory(self.history())))
+    }
+
     fn data_dir(&self) -> Option<PathBuf> {
         self.data_dir.lock().unwrap().clone()
     }

@@ -54,11 +54,7 @@ pub fn find_missing<'a>(history: &EventList, other: &'a EventList) -> Option<&'a
         history.events.first().filter(|_| !history.next.is_empty()).map_or(history.since, |it| it.time);
     let is_excused = |time: i64| {
         time < start.0 + DELAY
-            || history
-                .gaps
-                .iter()
-                .flatten()
-                .any(|gap| (gap.from.0 - DELAY..gap.until.0 + DELAY).contains(&time))
+            || history.gaps.iter().any(|gap| (gap.from.0 - DELAY..gap.until.0 + DELAY).contains(&time))
     };
     let is_due =
         |event: &&HistoryEvent| !event.is_approximate && event.changes.is_none() && !is_excused(event.time.0);

@@ -252,7 +252,7 @@ fn rolling_restart_leaves_no_gap() {
     let instances: InstanceList = serde_json::from_str(&read("/instances")).unwrap();
     let outages = instances.instances[0].outages.iter();
     let secs = Vec::from_iter(outages.map(|outage| (outage.until.unwrap().0 - outage.from.0 + 500) / 1000));
-    assert_eq!((secs, events.gaps.unwrap(), instances.gaps), (vec![5; 3], vec![], vec![]));
+    assert_eq!((secs, events.gaps, instances.gaps), (vec![5; 3], vec![], vec![]));
 }
 
 fn ignored_input_causes_a_warning() {

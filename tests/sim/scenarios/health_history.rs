@@ -83,7 +83,7 @@ fn every_change_is_kept_across_a_restart_and_reaches_all_commands() {
         }
         let bulk = history(world, client, "service=bulk&limit=5000");
         assert_eq!(changes(&bulk), [["critical"; 300], ["passing"; 300]].concat());
-        assert_eq!((bulk.events.len(), bulk.gaps), (1200, Some(vec![])));
+        assert_eq!((bulk.events.len(), bulk.gaps), (1200, vec![]));
         assert_eq!(
             lictor(world, client, &["events", "-service=bulk"]).stdout.lines().count(),
             1200,
@@ -98,7 +98,7 @@ fn every_change_is_kept_across_a_restart_and_reaches_all_commands() {
         let list = history(world, client, "service=pay");
         assert_eq!(changes(&list), expected);
         assert!(
-            matches!(list.gaps.as_deref(), Some([Gap { reason, .. }]) if reason == "the server has stopped during this time")
+            matches!(&list.gaps[..], [Gap { reason, .. }] if reason == "the server has stopped during this time")
         );
 
         // The commands work at a client agent, and in another datacenter.
@@ -200,7 +200,7 @@ fn missed_changes_are_a_gap_and_another_server_has_them() {
         // The judge of the random faults rejects a history that lacks a change without a gap.
         own.events.pop();
         assert!(find_missing(&own, &best).is_none());
-        own.gaps = Some(vec![]);
+        own.gaps = vec![];
         assert_eq!(find_missing(&own, &best).map(|event| &*event.after), Some("passing"));
 
         // A full disk, a restore and a clock that is set are gaps, and the state is right after them.

@@ -75,7 +75,7 @@ pub fn list(
         since: history.since(),
         last_gap: gaps.iter().map(|gap| gap.until).max().map(|until| until.to_string()).unwrap_or_default(),
         events: changes.into_iter().map(event).collect(),
-        gaps: Some(gaps),
+        gaps,
         next: String::new(),
         position: next_held.or(position),
     })

@@ -251,8 +251,7 @@ fn torn_line_is_a_gap_after_which_the_state_is_right() {
     let list = server.events("web");
     let last = list.events.last().unwrap();
     assert_eq!((&*last.after, last.is_approximate, last.time), ("critical", true, Time(server.time)));
-    let gaps =
-        Vec::from_iter(list.gaps.iter().flatten().map(|gap| (gap.from.0 - START, gap.until.0 - START)));
+    let gaps = Vec::from_iter(list.gaps.iter().map(|gap| (gap.from.0 - START, gap.until.0 - START)));
     assert_eq!(gaps, [(60_000, 90_000)]);
 }
 
@@ -288,7 +287,7 @@ fn file_of_the_first_version_is_read() {
         "check 'alive' of web-1 is critical: refused",
         "check 'alive' of web-1 changed 15 times since 08:00:20 UTC, and is passing",
     ];
-    assert_eq!((texts(&list), list.gaps.as_ref().map(Vec::len)), (expected.to_vec(), Some(2)));
+    assert_eq!((texts(&list), list.gaps.len()), (expected.to_vec(), 2));
     assert_eq!(&*server.instances_at("db", START).instances[0].outages[0].output, "new disk");
 }
 

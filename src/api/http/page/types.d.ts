@@ -24,7 +24,7 @@ type AgentOverview = {
 type AgentEvent = { Time: string; Status: string; Text: string; Service?: string; Node?: string };
 type HealthEvent = AgentEvent & { Node: string; Service: string; ServiceID: string; Before: string; After: string };
 type Gap = { From: string; Until: string; Reason: string };
-type HealthHistory = { Since: string; LastGap: string; Events: HealthEvent[]; Gaps?: Gap[] };
+type HealthHistory = { Since: string; LastGap: string; Events: HealthEvent[]; Gaps: Gap[] };
 type Outage = { From: string; Until: string | null; Status: string; Name: string; Output: string; Changes: number; CheckID: string; Standby?: boolean };
 type InstanceHistory = {
   Node: string;

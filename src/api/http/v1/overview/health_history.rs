@@ -11,7 +11,6 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::timeout;
 
 use super::{
-    latest_history::LatestHistory,
     merged_history::{History, merge},
     planned::selects_role,
 };
@@ -62,7 +61,7 @@ async fn events(call: Call) -> Outcome {
             || HttpError::failed("the server with this cursor does not respond; begin without a cursor");
         return responses.into_iter().next().map(pass_on).ok_or_else(lost);
     }
-    let mut list = history(&call).events(query, limit, cursor.map(|(_, position)| position)).await;
+    let mut list = history(&call)?.events(query, limit, cursor.map(|(_, position)| position)).await;
     if let Ok(list) = &mut list {
         list.next = list.position.map(|position| cursor_text(own, position)).unwrap_or_default();
     }
@@ -78,7 +77,7 @@ async fn instances(call: Call) -> Outcome {
         return Err(HttpError::bad("Missing ?service or ?node"));
     }
     let (uri, period) = (uri(INSTANCES_PATH, &query), (query.since, query.until));
-    let mut list = history(&call).instances(query).await;
+    let mut list = history(&call)?.instances(query).await;
     let view = call.catalog();
     for owner in list.iter_mut().flat_map(|list| &mut list.instances) {
         for outage in owner.outages.iter_mut().filter(|outage| outage.status == Level::Critical) {
@@ -93,7 +92,7 @@ async fn checks(call: Call) -> Outcome {
     if query.services.len() > SERVICES_MAX {
         return Err(HttpError::bad(format!("Too many values for ?service: expected at most {SERVICES_MAX}")));
     }
-    let mut checks = history(&call).checks(query).await.map_err(HttpError::failed)?;
+    let mut checks = history(&call)?.checks(query).await.map_err(HttpError::failed)?;
     // Standby is no failure, but a role that keeps moving is worth knowing.
     let view = call.catalog();
     checks.retain(|check| {
@@ -105,8 +104,8 @@ async fn checks(call: Call) -> Outcome {
 }
 
 /// Returns the history of this server.
-fn history(call: &Call) -> Arc<dyn HealthHistory> {
-    call.api.agent.health_history().unwrap_or_else(|| Arc::new(LatestHistory(call.api.agent.history())))
+fn history(call: &Call) -> Result<Arc<dyn HealthHistory>, HttpError> {
+    call.api.agent.health_history().ok_or_else(|| HttpError::failed("only servers have a history of health"))
 }
 
 /// Reads the parameters `service` and `node`.
@@ -178,16 +177,16 @@ async fn complete<H: History>(
     let since = if period.0 == Time(0) { until - COMPARED_TIME } else { period.0.0 };
     // Each gap counts, however short it is.
     let missing = |history: &H| {
-        let (start, gaps) = history.coverage()?;
+        let (start, gaps) = history.coverage();
         let overlap = |gap: &Gap| (gap.until.0.min(until) - gap.from.0.max(since)).max(0) + START_TOLERANCE;
         let start = if start.0 > since { start.0 - since + START_TOLERANCE } else { 0 };
-        Some(start + gaps.iter().map(overlap).sum::<i64>())
+        start + gaps.iter().map(overlap).sum::<i64>()
     };
-    let own_missing = own.as_ref().ok().and_then(missing).unwrap_or(i64::MAX);
+    let own_missing = own.as_ref().map_or(i64::MAX, missing);
     let responses = ask_servers(call, uri, |_| own_missing > 0, SERVER_TIMEOUT).await;
 
     let others = responses.iter().filter_map(|response| serde_json::from_slice::<H>(&response.body).ok());
-    let mut all = Vec::from_iter(others.filter_map(|other| Some((missing(&other)?, other))));
+    let mut all = Vec::from_iter(others.map(|other| (missing(&other), other)));
     let error = own.map(|own| all.push((own_missing - START_TOLERANCE, own))).err();
     all.sort_by_key(|(lacking, _)| *lacking);
     let merged = all.into_iter().map(|(_, history)| history).reduce(|base, other| merge(base, other, limit));

@@ -12,8 +12,8 @@ use crate::http::health_history::{
 
 /// A response from the history of one server.
 pub trait History: Clone + Serialize + DeserializeOwned {
-    /// Returns the start of that history, and its gaps. `None` if the server does not know them.
-    fn coverage(&self) -> Option<(Time, &[Gap])>;
+    /// Returns the start of that history, and its gaps.
+    fn coverage(&self) -> (Time, &[Gap]);
 
     /// Returns the time from which this response has all changes outside the gaps, with their indexes.
     fn complete_since(&self) -> Option<Time>;
@@ -41,11 +41,8 @@ const SKEW: i64 = 2 * Time::SECOND;
 /// Fills the gaps of `base`, unless it would then have more than `limit` events.
 pub fn merge<H: History>(base: H, other: H, limit: usize) -> H {
     let start = base.complete_since().zip(other.complete_since()).map(|(one, other)| one.max(other));
-    let (Some(start), Some((_, gaps)), Some((_, lacking))) = (start, base.coverage(), other.coverage())
-    else {
-        return base;
-    };
-    let filling = Filling::new(gaps, lacking, start);
+    let Some(start) = start else { return base };
+    let filling = Filling::new(base.coverage().1, other.coverage().1, start);
     let mut merged = base.clone();
     merged.adopt(other, filling);
     if merged.events() <= limit { merged } else { base }
@@ -87,8 +84,8 @@ impl Filling {
 }
 
 impl History for EventList {
-    fn coverage(&self) -> Option<(Time, &[Gap])> {
-        Some((self.since, self.gaps.as_ref()?))
+    fn coverage(&self) -> (Time, &[Gap]) {
+        (self.since, &self.gaps)
     }
 
     fn complete_since(&self) -> Option<Time> {
@@ -110,7 +107,7 @@ impl History for EventList {
             self.events.sort_by_key(|event| event.index);
         }
         self.last_gap = filling.remaining.iter().map(|gap| gap.until.to_string()).max().unwrap_or_default();
-        self.gaps = Some(filling.remaining);
+        self.gaps = filling.remaining;
     }
 
     fn events(&self) -> usize {
@@ -119,8 +116,8 @@ impl History for EventList {
 }
 
 impl History for InstanceList {
-    fn coverage(&self) -> Option<(Time, &[Gap])> {
-        Some((self.since, &self.gaps))
+    fn coverage(&self) -> (Time, &[Gap]) {
+        (self.since, &self.gaps)
     }
 
     fn complete_since(&self) -> Option<Time> {

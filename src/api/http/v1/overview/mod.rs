@@ -3,7 +3,6 @@
 
 pub(super) mod agent;
 pub(super) mod health_history;
-mod latest_history;
 mod merged_history;
 pub(super) mod names;
 mod node_list;

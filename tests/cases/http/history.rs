@@ -1,13 +1,10 @@
-//! A history of health that is made of the latest events of an agent. It is used if the agent has no other one.
+//! The history of health of the test agent, which is made of its latest events.
 
 use std::{future::ready, sync::Arc};
 
-use crate::http::{
-    agent::AgentEvent,
-    health_history::{
-        CheckHistory, EventList, HealthHistory, HistoryEvent, HistoryQuery, InstanceHistory, InstanceList,
-        Outage, Period, Position, Reading, Time,
-    },
+use lictor_api::http::{
+    AgentEvent, CheckHistory, EventList, HealthHistory, HistoryEvent, HistoryQuery, InstanceHistory,
+    InstanceList, Outage, Period, Position, Reading, Time,
 };
 use lictor_catalog::{Access, Check, Instance, Level, fold};
 
