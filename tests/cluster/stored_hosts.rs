@@ -110,6 +110,9 @@ fn check_invited_hosts(name: &str, network: u8, has_host_keys: bool) {
     let former = keys(fir);
     oak.run_until(&["rotate", "-yes"], Finished::is_success);
     assert_ne!(keys(fir), former);
+    // The rotation has ended the management token with which this service was registered.
+    let register = ["services", "register", &oak.admin_flag(), "-name=db", "-address=10.0.0.8"];
+    oak.run_until(&register, Finished::is_success);
     for site in &stored.sites {
         let status = wait_for_text(site, &["status"], " on all agents");
         assert!(!status.contains("security_ignored"), "{status}");

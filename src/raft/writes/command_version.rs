@@ -29,7 +29,10 @@ impl Raft {
 
     /// Returns the lowest command version of the servers whose version is known.
     pub fn oldest_known_command_version(&self) -> u32 {
-        self.command_versions().into_values().flatten().fold(COMMAND_VERSION, u32::min)
+        match self.fixed_command_version.load(Ordering::Relaxed) {
+            0 => self.command_versions().into_values().flatten().fold(COMMAND_VERSION, u32::min),
+            fixed => fixed,
+        }
     }
 
     /// Returns the command version that a server needs for the data that the catalog already has. An older server

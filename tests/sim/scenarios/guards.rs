@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::{
-    refusals::{has_secrets, join_as_ivy, request_of, revoke},
+    link_callers::add_host_without_key,
+    refusals::{has_secrets, request_of, revoke},
     slips::delete_token,
     stranded::mesh_roots,
     wire::{FalseServer, Key, ask, fetch, saved_secrets},
@@ -204,7 +205,7 @@ fn admit_server(first: &Site, name: &'static str) -> Uuid {
 
 /// Adds a host without a key of its own, so that removals do not change the gossip key.
 fn freeze_gossip_key(first: &Site) {
-    join_as_ivy(first.address, &first.invite(&[]), None);
+    let _far = add_host_without_key(first);
     sleep(10);
 }
 

@@ -16,7 +16,7 @@ use crate::{
 };
 use lictor_admission::InvitationLine;
 use lictor_catalog::{
-    AclRow, Secret, Token,
+    AclRow, HostIdentity, Secret, Token,
     federation::{DataVersion, GlobalData, OutboxRow, PrimaryRole},
     msgpack,
 };
@@ -102,6 +102,22 @@ fn greeting_of(server: &Site) -> Greeting {
     fetch(server, server, &Greeting::default(), None).unwrap().greeting
 }
 
+/// Adds a second datacenter, which reports a host that has not run since 0.1.0 and therefore has no key. Returns its server.
+pub fn add_host_without_key(primary: &Site) -> Site {
+    let far = Site::joined("far", &[&primary.invite(&["-datacenter=dc2"])]);
+    sleep(15);
+    let host = HostIdentity { node: "ivy".into(), datacenter: "dc2".into(), ..HostIdentity::default() };
+    let accessor = Uuid::from_u128(1 << 100);
+    let secret = Secret(Uuid::max().to_string().into());
+    let token = Token { accessor, secret, host: Some(host.into()), ..Token::default() };
+    let row = OutboxRow { id: accessor, is_new: true, ..OutboxRow::default() };
+    let changes = Changes { datacenter: "dc2".into(), rows: vec![row.clone()], tokens: vec![(row, token)] };
+    let request = Request { greeting: greeting_of(&far), action: Action::Follow { known: None, changes } };
+    let outcome = send(&far, primary, &request, None).unwrap().outcome;
+    assert!(matches!(outcome, Outcome::Merged { .. }), "{outcome:?}");
+    far
+}
+
 #[track_caller]
 fn assert_copy(response: Option<Response>) {
     let outcome = response.unwrap().outcome;
@@ -172,7 +188,7 @@ fn older_servers_take_no_part_in_the_link() {
 fn datacenter_that_is_too_old_for_the_acls_is_a_problem_at_the_primary() {
     let oak = Site::joined("oak", &[]);
     let mut far = Site::unlinked("far", &oak);
-    far.command_version = Some(8);
+    far.command_version = Some(7);
     far.restart();
     let templated = serde_json::json!({"TemplatedPolicies": [{"TemplateName": "builtin/nomad-client"}]});
     let token = oak.administer("/v1/acl/token", &templated)["SecretID"].as_str().unwrap().to_string();

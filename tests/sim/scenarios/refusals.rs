@@ -7,6 +7,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::{
+    link_callers::add_host_without_key,
     slips::{assert_needs_force, delete_token},
     stranded::save,
     wire::{Key, Reply, ask, ask_from, fetch, relay, saved_secrets},
@@ -57,13 +58,10 @@ pub fn request_of(datacenter: &str, node: &str) -> SecretsRequest {
     SecretsRequest { datacenter: datacenter.into(), node: node.into(), ..SecretsRequest::default() }
 }
 
-/// Adds a host that runs no agent. It has its key in the data directory, or none like a host with 0.1.0.
-pub fn join_as_ivy(server: Ipv4Addr, invitation: &str, key: Option<&Key>) -> Joined {
-    let agent = key.map(|key| HostAgent {
-        key: host_key_id(&key.public()),
-        is_key_in_data: true,
-        ..HostAgent::default()
-    });
+/// Adds a host that runs no agent. It has its key in the data directory.
+pub fn join_as_ivy(server: Ipv4Addr, invitation: &str, key: &Key) -> Joined {
+    let agent =
+        Some(HostAgent { key: host_key_id(&key.public()), is_key_in_data: true, ..HostAgent::default() });
     let invitation = invitation.parse::<InvitationLine>().unwrap().secret;
     let action =
         HostAction::Join { invitation, node: "ivy".into(), token: Secret(TOKEN_OF_IVY.into()), agent };
@@ -168,7 +166,7 @@ fn only_a_client_agent_itself_reports_its_progress() {
     let oak = Site::joined("oak", &[]);
     let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
     let key = Key::create();
-    join_as_ivy(oak.address, &oak.invite(&[]), Some(&key));
+    join_as_ivy(oak.address, &oak.invite(&[]), &key);
     sleep(5);
     let report = |node| SecretsRequest { completed: Some(1), key: key.public(), ..request_of("dc1", node) };
     let with_token = SecretsRequest {
@@ -192,7 +190,7 @@ fn follower_leaves_to_the_leader_what_it_may_not_know() {
     // This follower misses the join.
     machine(&yew.address.to_string()).disk.set_syncs(Syncs::Hang);
     let key = Key::create();
-    join_as_ivy(oak.address, &oak.invite(&[]), Some(&key));
+    join_as_ivy(oak.address, &oak.invite(&[]), &key);
     let plain = || request_of("dc1", "ivy");
     assert!(is_from_leader(fetch(&yew, &key, plain())));
 
@@ -243,7 +241,7 @@ fn secondary_server_with_an_outdated_catalog_hands_out_no_wrong_secrets() {
     machine(&far.address.to_string()).disk.set_syncs(Syncs::Hang);
 
     let key = Key::create();
-    join_as_ivy(far.address, &invitation, Some(&key));
+    join_as_ivy(far.address, &invitation, &key);
     assert!(!has_secrets(&fetch(&far, &key, request_of("dc2", "ivy"))), "dc2 would reject the token");
 
     assert_eq!(revoke(&oak, "dc2/fen"), 200);
@@ -285,7 +283,7 @@ fn host_gets_neither_the_name_nor_the_address_of_another_node() {
     Site::new("db").is_refused(&invitation, "has a node db already");
 
     let key = Key::create();
-    let joined = join_as_ivy(far.address, &invitation, Some(&key));
+    let joined = join_as_ivy(far.address, &invitation, &key);
     assert!(joined.primary_servers.is_empty());
     for (source, is_named) in [(fresh_address(), true), (far.address, false)] {
         let response = ask_from(source, far.address, https_request(&key)).unwrap();
@@ -324,7 +322,7 @@ fn servers_that_were_secured_by_hand_store_no_keys() {
     oak.start(&[], &["-server", "-bootstrap-expect=1"]);
     oak.wait_for_write("a");
     let key = Key::create();
-    assert!(!join_as_ivy(oak.address, &oak.run(&["invite"]), Some(&key)).signs_https);
+    assert!(!join_as_ivy(oak.address, &oak.run(&["invite"]), &key).signs_https);
     assert!(matches!(ask(oak.address, https_request(&key)), Ok(HostResponse::Refused(_))));
 }
 
@@ -335,8 +333,10 @@ fn stored_gossip_keys_stay_while_a_host_cannot_fetch_them() {
         relay(&oak, &oak, HostAction::Keyring(KeyringChange::Install(key))).unwrap()
     };
     assert!(matches!(install(), HostResponse::KeyringChanged));
-    join_as_ivy(oak.address, &oak.invite(&[]), None);
-    assert!(matches!(install(), HostResponse::Refused(_)));
+    let _far = add_host_without_key(&oak);
+    assert!(
+        matches!(install(), HostResponse::Refused(text) if text.contains("do not manage the gossip keys"))
+    );
 }
 
 /// An old backup has that token.
@@ -386,7 +386,7 @@ fn change_of_the_gossip_key_waits_for_the_previous_one() {
 fn new_token_of_replication_waits_for_a_running_change_of_the_key() {
     let oak = Site::joined("oak", &[]);
     let _far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
-    join_as_ivy(oak.address, &oak.invite(&[]), Some(&Key::create()));
+    join_as_ivy(oak.address, &oak.invite(&[]), &Key::create());
     sleep(15);
     assert_eq!(revoke(&oak, "dc1/ivy"), 200);
     sleep(1);
