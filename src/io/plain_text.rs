@@ -6,15 +6,15 @@ use std::{
     path::Path,
 };
 
-use encoding_rs::{Encoding, UTF_8};
+use encoding_rs::UTF_8;
 
 /// Maximum size of a file with configuration, certificates, a token or rules. A larger one is an error.
 pub const SMALL_BYTES_MAX: u64 = 16 << 20;
 /// Maximum size of the values, keys or snapshot that a command sends. A server restores no larger catalog.
 const DATA_BYTES_MAX: u64 = 1 << 30;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-/// A byte that never occurs in UTF-8.
-const INVALID_BYTE: u8 = 0xff;
+/// What [`normalize`] leaves of invalid UTF-16: a lone surrogate, which is invalid in UTF-8, too.
+pub const INVALID_UTF16: &[u8] = b"\xed\xa0\x80";
 
 /// Reason why bytes are not text. Lines start at 1.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -90,9 +90,10 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     String::from_utf8(normalize(bytes)).map_err(|error| {
         let (valid, rest) = error.as_bytes().split_at(error.utf8_error().valid_up_to());
         let line = valid.split(|byte| *byte == b'\n').count();
-        match Encoding::for_bom(bytes) {
-            Some((encoding, _)) if encoding != UTF_8 => TextError::Utf16 { line },
-            _ => TextError::Utf8 { line, byte: rest[0] },
+        if rest.starts_with(INVALID_UTF16) {
+            TextError::Utf16 { line }
+        } else {
+            TextError::Utf8 { line, byte: rest[0] }
         }
     })
 }
@@ -106,10 +107,13 @@ pub fn normalize(bytes: &[u8]) -> Vec<u8> {
         (_, encoding, true) if encoding == UTF_8 => {
             bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes).to_vec()
         }
-        (text, _, true) => Vec::from_iter(text.split('\u{fffd}').map(str::as_bytes)).join(&INVALID_BYTE),
+        (text, _, true) => Vec::from_iter(text.split('\u{fffd}').map(str::as_bytes)).join(INVALID_UTF16),
     };
     // In a file whose lines end with LF, a CR may be data.
-    let is_single_cr = |text: &[u8], at: usize| text[at] == b'\r' && text.get(at + 1) != Some(&b'\n');
+    let is_single_cr = |text: &[u8], at: usize| match text[at..] {
+        [b'\r', b'\n', ..] | [b'\r', b'\r', b'\n', ..] => false,
+        _ => text[at] == b'\r',
+    };
     let single_crs = (0..text.len()).filter(|at| is_single_cr(&text, *at));
     let line_feeds = text.trim_ascii_end().iter().filter(|byte| **byte == b'\n');
     if text.contains(&b'\r') && single_crs.count() > line_feeds.count() {
@@ -154,6 +158,7 @@ mod tests {
         for (saved, expected) in [
             ("a é😀\nb\n", "a é😀\nb\n"),
             ("a\r\nb\r\n", "a\r\nb\r\n"),
+            ("a\r\r\nb\r\r\n", "a\r\r\nb\r\r\n"),
             ("a\rb\r", "a\nb\n"),
             ("a\rb\n", "a\nb\n"),
             ("a\rb\rc\r\n", "a\nb\nc\r\n"),
@@ -188,6 +193,6 @@ mod tests {
     fn invalid_parts_are_not_replaced_by_valid_text() {
         assert_eq!(normalize(b"caf\xe9\n"), b"caf\xe9\n");
         assert_eq!(normalize(b"\xef\xbb\xbfcaf\xe9\r"), b"caf\xe9\n");
-        assert_eq!(normalize(b"\xff\xfea\0\0\xd8b\0"), b"a\xffb");
+        assert_eq!(normalize(b"\xff\xfea\0\0\xd8b\0"), b"a\xed\xa0\x80b");
     }
 }

@@ -1,5 +1,7 @@
 //! Splits a zone file (RFC 1035 §5.1) into entries and tokens, and removes comments.
 
+use lictor_io::plain_text::INVALID_UTF16;
+
 /// Position in a file. Lines and columns start at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
@@ -185,13 +187,15 @@ impl Token<'_> {
     /// Returns an error if the token has a byte that is not UTF-8. Such bytes must be written as escape sequences.
     pub fn check_encoding(&self) -> Result<(), SyntaxError> {
         let Err(error) = std::str::from_utf8(self.raw) else { return Ok(()) };
-        let byte = self.raw[error.valid_up_to()];
         let offset = u32::try_from(error.valid_up_to() + usize::from(self.quoted)).unwrap_or(u32::MAX);
         let at = Position { column: self.at.column.saturating_add(offset), ..self.at };
-        syntax_error(
-            at,
-            format!("found the byte {byte:#04x}; expected UTF-8 text, or \\{byte:03} for this byte"),
-        )
+        let text = match &self.raw[error.valid_up_to()..] {
+            rest if rest.starts_with(INVALID_UTF16) => "found invalid UTF-16; expected UTF-8 text".into(),
+            rest => {
+                format!("found the byte {0:#04x}; expected UTF-8 text, or \\{0:03} for this byte", rest[0])
+            }
+        };
+        syntax_error(at, text)
     }
 
     /// Returns the token as text. `None` if it is quoted or not UTF-8.
@@ -232,6 +236,13 @@ mod tests {
         for (text, expected) in table {
             assert_eq!(read(text), *expected, "{text:?}");
         }
+    }
+
+    #[test]
+    fn invalid_utf16_is_not_reported_as_a_byte_to_escape() {
+        let raw = lictor_io::plain_text::normalize(b"\xff\xfea\0\0\xd8b\0");
+        let token = Token { raw: &raw, quoted: false, at: Position { line: 1, column: 1 } };
+        assert_eq!(token.check_encoding().unwrap_err().text, "found invalid UTF-16; expected UTF-8 text");
     }
 
     #[test]
