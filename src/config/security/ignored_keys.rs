@@ -20,6 +20,15 @@ fn is_supported(path: &str) -> bool {
     const BLOCKS_AND_KEYS: [&str; 8] =
         ["acl", "auto_encrypt", "tls", "ca_file", "ca_path", "cert_file", "key_file", "encrypt"];
     const PREFIXES: [&str; 4] = ["acl_", "encrypt_", "tls_", "verify_"];
+    const UNSUPPORTED: [&str; 4] = [
+        "acl.msp_disable_bootstrap",
+        "acl.tokens.managed_service_provider",
+        "acl_enforce_version_8",
+        "tls_prefer_server_cipher_suites",
+    ];
+    if UNSUPPORTED.contains(&path) {
+        return false;
+    }
     let top_level = path.split('.').next().unwrap_or(path);
     path == "ports.https"
         || BLOCKS_AND_KEYS.contains(&top_level)
