@@ -255,20 +255,21 @@ fn page_says_if_a_write_is_slow_or_its_result_is_not_known() {
     agent.put_ok("/v1/kv/motd", "old");
     let Some(page) = open(&agent, "?key=motd") else { return };
     fill(&page, "#value", "new");
-    // Only stale reads succeed. A write fails with the text that the test passes to `page.fail`.
+    // Only stale reads succeed. A write fails with the error that the test passes to `page.fail`.
     page.run(
         r"await page.route(/v1.(kv|catalog)/, async (route) => {
             const isWrite = route.request().method() === 'PUT';
             if (!isWrite && route.request().url().includes('stale')) return route.continue();
-            const body = isWrite ? await page.failure : 'No cluster leader';
-            await route.fulfill({ status: 500, body });
+            const [body, kind] = isWrite ? await page.failure : ['No cluster leader', 'no-leader'];
+            await route.fulfill({ status: 500, body, headers: { 'X-Lictor-Error': kind } });
         })",
     );
     for (error, message) in [
-        ("leadership lost while committing log", "not known whether it was made"),
-        ("the write was not confirmed within 10s; it may still happen", "not known whether it was made"),
-        ("rpc error making call: stream closed", "not known whether it was made"),
-        ("rpc error making call: stream closed before anything was sent", "before anything was sent"),
+        (["leadership lost while committing log", "may-have-happened"], "not known whether it was made"),
+        (
+            ["rpc error making call: stream closed before anything was sent", "other"],
+            "before anything was sent",
+        ),
     ] {
         page.run("page.failure = new Promise((resolve) => (page.fail = resolve))");
         click(&page, "Save");

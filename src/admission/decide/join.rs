@@ -31,7 +31,7 @@ pub struct Candidate {
     /// The secret that the host has chosen for its token.
     pub secret: Secret,
     pub origin: HostOrigin,
-    /// `None` if the host or a server has 0.1.0.
+    /// `None` if the servers were secured by hand.
     pub agent: Option<HostAgent>,
 }
 

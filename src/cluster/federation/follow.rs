@@ -55,7 +55,7 @@ impl Link {
                     }
                 }
                 Err(error) => {
-                    // Until the first copy, the primary datacenter may have an older version, and `FromPrimary` reports faults.
+                    // Until the first copy, the primary datacenter may offer no link, and `FromPrimary` reports faults.
                     if self.raft.catalog().manages_own_hosts() || role.epoch > 0 {
                         job.failed(&error);
                         self.record_failure(&error, failures == QUIET_FAILURES);

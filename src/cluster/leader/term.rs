@@ -111,7 +111,7 @@ impl Term {
         if let Some(expected) = expected {
             expected.finish(result.as_ref());
         }
-        // Servers of an older version are no fault.
+        // During an upgrade, a command may have to wait for the other servers.
         let is_fault = |error: &&_| !matches!(error, ProposeError::NoLeader | ProposeError::Unsupported);
         let error = result.as_ref().err().filter(is_fault).map(ToString::to_string);
         self.writes.attempted(|| format!("{kind:?}"), error);

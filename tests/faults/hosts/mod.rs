@@ -250,7 +250,7 @@ fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
         let [oak, elm, ash, fir, ..] = &hosts;
         on_all(&hosts, |host| drop(host.sh(&format!("({RESOLV_CONF}) >/root/before")).success()));
 
-        // One host has the unit of the examples, one has no unit, and the others have the package.
+        // One host has the unit of the examples, one gets its unit from `lictor init`, and the others have the package.
         let has_package = |host: &&Host| !["ash", "fir"].contains(&host.name);
         on_all(hosts.iter().filter(has_package), |host| {
             drop(host.sh("apt-get -qq install /packages/previous.deb").success())
@@ -287,8 +287,6 @@ fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
                     )
                     .success();
                     assert_eq!(files_of_init(host), before);
-                } else if line.contains("restart") && host.name == "fir" {
-                    assert_fails(&host.type_line(line, ""), &["lictor.service not found"]);
                 } else if host.number == 1 || !line.contains("snapshot") {
                     host.type_line(&format!("cd /run; {line}"), "").success();
                 }

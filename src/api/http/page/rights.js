@@ -79,7 +79,5 @@ function Result({ data, error }) {
 async function decide(right, accessor, secret) {
   if (secret !== undefined && !isValidToken(secret)) throw new Error("A token has only ASCII characters, and no spaces.");
   const [decision] = await post("/v1/internal/acl/authorize", { explain: "", accessor }, [right], secret);
-  // Earlier versions ignore the parameter, and answer for the token in use.
-  if (accessor && !decision.AccessorID) throw new Error("These servers can check a token only by its secret.");
   return decision;
 }

@@ -47,7 +47,6 @@ pub async fn authorize(call: Call) -> Outcome {
                     }
                     json.key("Access").text(&requested.access);
                     json.key("Allow").flag(decision.allowed);
-                    // Earlier versions ignore the parameter, so clients need to know whose rights these are.
                     if let Some(other) = &other {
                         json.key("AccessorID").text(&other.token().accessor_text());
                     }
