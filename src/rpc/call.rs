@@ -203,6 +203,11 @@ impl Client {
         is_added
     }
 
+    /// Makes further calls open new connections. Those in progress finish on the former ones.
+    pub fn reconnect(&self) {
+        self.shared.connections().clear();
+    }
+
     /// Lets calls wait longer for a silent server during the next `time`. A postponed handshake has the same effect.
     #[cfg(test)]
     pub(crate) fn expect_slow_servers(&self, time: Duration) {

@@ -162,10 +162,21 @@ async fn obtain<S: Source>(context: &Context, former: Option<&CertificateInfo>) 
 
 /// Uses a new certificate from now on, and stores it.
 async fn install<S: Source>(context: &Context, certificate: &Certificate, former: Option<&CertificateInfo>) {
+    let former_key = S::fields(&mut context.tls.automatic()).0.clone();
     context.tls.change_automatic(|automatic| {
         let (key, problem) = S::fields(automatic);
         (*key, *problem) = (Some(certificate.key.clone()), None);
     });
+    // Servers recognize each other by the key of a connection. A certificate that 0.1.0 has stored has another key.
+    let has_new_key =
+        former_key.is_some_and(|former| former.key.public_key() != certificate.key.key.public_key());
+    if has_new_key
+        && S::IS_FOR_SERVERS
+        && let Some(datacenters) = context.cluster.datacenters()
+    {
+        context.cluster.rpc().reconnect();
+        datacenters.by_distance().iter().for_each(|datacenter| datacenter.rpc().reconnect());
+    }
     let has_new_issuer =
         former.is_some_and(|former| former.authority_key_id != certificate.info.authority_key_id);
     if S::unblocks_requests(former) || has_new_issuer && S::IS_FOR_SERVERS {
