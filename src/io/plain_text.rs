@@ -13,7 +13,7 @@ pub const SMALL_BYTES_MAX: u64 = 16 << 20;
 /// Maximum size of the values, keys or snapshot that a command sends. A server restores no larger catalog.
 const DATA_BYTES_MAX: u64 = 1 << 30;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-/// What [`normalize`] leaves of invalid UTF-16: a lone surrogate, which is invalid in UTF-8, too.
+/// The bytes that [`normalize`] writes in place of invalid UTF-16. They are invalid UTF-8, so parsers still find the error.
 pub const INVALID_UTF16: &[u8] = b"\xed\xa0\x80";
 
 /// Reason why bytes are not text. Lines start at 1.

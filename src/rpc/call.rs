@@ -203,7 +203,7 @@ impl Client {
         is_added
     }
 
-    /// Makes further calls open new connections. Those in progress finish on the former ones.
+    /// Makes later calls open new connections. Calls in progress finish on the old connections.
     pub fn reconnect(&self) {
         self.shared.connections().clear();
     }

@@ -1,7 +1,7 @@
 //! The harness of all test programs: it starts agents and other programs, sends requests, and waits for conditions. The
 //! benches use it, too. The simulator compiles some of these files itself, with its own `process` and `system`.
 
-// These constructors create files and random keys, which nobody expects of `Default`.
+// `Default` would hide that these constructors create files and random keys.
 #![allow(clippy::new_without_default)]
 
 mod address;

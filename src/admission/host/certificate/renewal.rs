@@ -167,7 +167,8 @@ async fn install<S: Source>(context: &Context, certificate: &Certificate, former
         let (key, problem) = S::fields(automatic);
         (*key, *problem) = (Some(certificate.key.clone()), None);
     });
-    // Servers recognize each other by the key of a connection. A certificate that 0.1.0 has stored has another key.
+    // Servers identify a peer by the key in its certificate, and open connections keep the old key.
+    // The key changes after an upgrade from 0.1.0.
     let has_new_key =
         former_key.is_some_and(|former| former.key.public_key() != certificate.key.key.public_key());
     if has_new_key
