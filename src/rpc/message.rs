@@ -389,8 +389,8 @@ pub struct Report {
     pub has_leader: bool,
     /// Number of proxies without an agent that have a stream to it. `None` if it has no gRPC port.
     pub proxies: Option<usize>,
-    /// A digest of its block `lictor.external_checks`.
-    pub external_checks: u32,
+    /// A digest of its block `lictor.external_checks`. `None` if it is too old to send a report.
+    pub external_checks: Option<u32>,
 }
 
 /// Asks a server to take part in a new datacenter.

@@ -22,7 +22,7 @@ const SHARE_PERCENT_MAX: usize = 110;
 impl Survey {
     /// Returns the voters whose `lictor.external_checks` has another digest.
     pub fn other_external_checks(&self, digest: u32) -> Vec<Text> {
-        let differs = |report: Report| report.external_checks != digest;
+        let differs = |report: Report| report.external_checks.is_some_and(|other| other != digest);
         let others = self.0.iter().filter(|server| server.votes && server.report.is_some_and(differs));
         others.map(|server| server.name.clone()).collect()
     }
@@ -84,6 +84,13 @@ mod tests {
     fn survey(reports: impl Iterator<Item = Option<Report>>) -> Survey {
         let server = |(at, report): (usize, _)| Surveyed { name: at.to_string().into(), votes: true, report };
         Survey(reports.enumerate().map(server).collect())
+    }
+
+    #[test]
+    fn external_checks_differ_only_at_servers_that_report_them() {
+        let report = |external_checks| Some(Report { external_checks, ..Report::default() });
+        let reports = [report(Some(7)), report(Some(8)), Some(Report::default()), None];
+        assert_eq!(survey(reports.into_iter()).other_external_checks(7), [Text::from("1")]);
     }
 
     #[test]

@@ -36,7 +36,7 @@ impl Server {
             unix_secs: Some(unix_secs()),
             has_leader: self.raft.leader().is_some(),
             proxies: own.filter(|member| has_grpc_port(member)).map(|_| self.proxy_streams().count()),
-            external_checks: self.external_checks.digest(),
+            external_checks: Some(self.external_checks.digest()),
         }
     }
 
