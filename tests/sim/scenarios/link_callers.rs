@@ -1,14 +1,15 @@
 //! Who may use the link between datacenters. A copy has all tokens and the key of the agents' CA.
 
-use std::sync::Arc;
+use std::{fs, sync::Arc};
 
 use bytes::Bytes;
+use rcgen::{CertificateParams, Issuer, KeyPair, SanType};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use uuid::Uuid;
 
 use super::{
     regions::{isolate, regions},
-    wire::{Key, ask, call},
+    wire::{Key, ask, call, saved_secrets},
 };
 use crate::{
     site::{Site, sleep},
@@ -20,13 +21,15 @@ use lictor_catalog::{
     federation::{DataVersion, GlobalData, OutboxRow, PrimaryRole},
     msgpack,
 };
-use lictor_io::net::tls::host_key_id;
-use lictor_rpc::{HostAction, HostResponse};
+use lictor_cluster::pki::AuthorityKey;
+use lictor_io::net::tls::{HOST_URI, host_key_id};
+use lictor_rpc::{ANY_SERVER, HostAction, HostResponse};
 
 scenarios![
     only_servers_of_an_invited_datacenter_get_a_copy,
     rotation_requires_a_known_key,
     older_servers_take_no_part_in_the_link,
+    server_whose_certificate_lacks_its_key_gets_a_copy,
     datacenter_that_is_too_old_for_the_acls_is_a_problem_at_the_primary,
     waiting_request_of_a_removed_datacenter_gets_no_copy,
     datacenter_removes_only_its_own_hosts,
@@ -70,7 +73,7 @@ struct Response {
 enum Outcome {
     Refused(String),
     Greeted(IgnoredAny),
-    Copy(IgnoredAny),
+    Copy(Box<GlobalData>),
     Merged { version: DataVersion, data: Option<Box<GlobalData>> },
 }
 
@@ -183,6 +186,41 @@ fn older_servers_take_no_part_in_the_link() {
     assert!(
         matches!(ask(oak.address, join), Ok(HostResponse::Refused(text)) if text.contains("has sent no key"))
     );
+}
+
+/// 0.1.0 has stored certificates with a key of their own, and the first connections of the server use that key.
+fn server_whose_certificate_lacks_its_key_gets_a_copy() {
+    let oak = Site::joined("oak", &[]);
+    let third = Site::joined("third", &[&oak.invite(&["-datacenter=dc3"])]);
+    let mut far = Site::unlinked("far", &oak);
+    let Outcome::Copy(data) = fetch(&third, &oak, &greeting_of(&third), None).unwrap().outcome else {
+        panic!("dc3 has got no copy")
+    };
+    let own = far.request(&saved_secrets(&far).token.0, "GET", "/v1/acl/token/self", "").1;
+    let own: serde_json::Value = serde_json::from_str(&own).unwrap();
+    far.stop();
+
+    let mut params = CertificateParams::new(["server.dc2.consul".into(), ANY_SERVER.into()]).unwrap();
+    let uri = format!("{HOST_URI}{}", own["AccessorID"].as_str().unwrap());
+    params.subject_alt_names.push(SanType::URI(uri.try_into().unwrap()));
+    let authority_key = AuthorityKey::parse(&data.authority.key.0).unwrap();
+    let issuer = Issuer::from_ca_cert_pem(&data.authority.certificate, authority_key).unwrap();
+    let key = KeyPair::generate().unwrap();
+    let certificate = params.signed_by(&key, &issuer).unwrap().pem();
+    let path = far.folder.join("data/agent.pem");
+    let heading = fs::read_to_string(&path).unwrap().lines().next().unwrap().to_string();
+    fs::write(path, format!("{heading}\n{}{certificate}", key.serialize_pem())).unwrap();
+
+    far.command_version = None;
+    far.restart();
+    let log = || far.log();
+    wait_for(
+        "a new certificate",
+        || log().contains("received a certificate for this agent").then_some(()),
+        log,
+    );
+    let show = || oak.run(&["operator", "primary", "show"]).text();
+    wait_for("the copy", || show().contains("dc2").then_some(()), || show() + &log());
 }
 
 fn datacenter_that_is_too_old_for_the_acls_is_a_problem_at_the_primary() {
