@@ -6,7 +6,7 @@ use lictor_io::telemetry::escape_controls;
 /// Number of names that are printed for each kind of change, except for tokens.
 const PRINTED_NAMES: usize = 20;
 
-/// Says which rule applies.
+/// Returns the sentence that says which rule of a restore applies.
 pub fn rule(report: &Report) -> String {
     let reason = match report.scope {
         Scope::Written => {

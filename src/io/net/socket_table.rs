@@ -6,7 +6,7 @@ use procfs::{net::TcpState, process::Process};
 
 use super::own_addresses;
 
-/// Socket of TCP or UDP.
+/// A TCP or UDP socket.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SocketEntry {
     pub local: SocketAddr,
@@ -29,7 +29,7 @@ pub enum Peer {
     Unknown,
 }
 
-/// Returns the TCP sockets, for both versions of IP. The kernel may skip a socket while others are closed.
+/// Returns the TCP sockets of IPv4 and IPv6. The kernel may skip a socket while others are closed.
 pub fn tcp() -> impl Iterator<Item = SocketEntry> {
     read([Process::tcp, Process::tcp6]).map(|entry| SocketEntry {
         local: entry.local_address,

@@ -43,7 +43,7 @@ const CLIENT_WAIT: Duration = Duration::from_secs(20);
 
 /// Maximum size of the larger bodies that a server handles for other agents at once.
 const FORWARDED_BYTES_MAX: usize = 12 << 20;
-/// Time for which further ones wait.
+/// Time for which further bodies of other agents wait.
 const FORWARDED_WAIT: Duration = Duration::from_secs(8);
 
 impl BodyBudgets {
