@@ -239,7 +239,9 @@ fn changes_appear_without_a_reload_and_with_one_waiting_request() {
     report(&agent, "critical", "queue is full");
     let Some(page) = open(&agent, "?name=web.service.consul") else { return };
     page.wait_for_text("DNS leaves out 1 of 3 instances.");
-    wait_for_recorded_failure(&agent);
+    // The overview shows the events of the agent, which compares the catalog once a second.
+    let events = || agent.get("/v1/agent/events").to_string();
+    wait_for("the failure in the events", || events().contains("is critical").then_some(()), events);
     report(&agent, "passing", "queue is empty");
     page.wait_for_text("The response has all 3 instances.");
     page.run("await page.click('nav >> text=Overview')");
