@@ -2,10 +2,16 @@
 
 use std::time::Duration;
 
-use crate::{simulator::links::Quality, support::security::ROOT, world::World};
+use crate::{
+    simulator::{links::Quality, now},
+    site::sleep,
+    support::{exchange_bytes, security::ROOT, system::thread},
+    world::World,
+};
 
 scenarios![
     lost_registrations_return_without_waiting_for_anti_entropy,
+    blocking_query_ends_when_a_new_leader_loses_its_majority,
     requests_work_on_a_link_that_becomes_slow: 0..8
 ];
 
@@ -36,6 +42,32 @@ fn lost_registrations_return_without_waiting_for_anti_entropy() {
         world.wait("the service", is_registered);
         world.restore(3, &snapshot);
         world.wait("the service that the snapshot lacks", is_registered);
+    });
+}
+
+/// The query has waited at the former leader first. A server that is cut off would miss changes until the end of the wait.
+fn blocking_query_ends_when_a_new_leader_loses_its_majority() {
+    World::run(&[(3, 0)], "", |world| {
+        let former = world.leader("dc1");
+        let start_query = |at| {
+            let address = world.api(at).http();
+            let path = format!("/v1/kv/a?index=999999&wait=5m&token={ROOT}");
+            let wait = Duration::from_secs(120);
+            (at, thread::spawn(move || (exchange_bytes(address, "GET", &path, "", b"", wait), now())))
+        };
+        let queries = Vec::from_iter(world.others(&[former]).into_iter().map(start_query));
+        sleep(2);
+        world.kill(former);
+        let leader = world.leader("dc1");
+        sleep(20);
+        let (_, query) = queries.into_iter().find(|(at, _)| *at == leader).unwrap();
+
+        world.cut_off(&[leader]);
+        let cut_at = now();
+        let (response, ended_at) = query.join().unwrap();
+        assert!(ended_at > cut_at, "the query outlasts the election");
+        let (status, body) = response.expect("the query ends long before its wait does");
+        assert_eq!((status, &*String::from_utf8_lossy(&body)), (500, "No cluster leader"));
     });
 }
 

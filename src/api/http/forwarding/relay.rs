@@ -142,13 +142,12 @@ impl Relay {
 
     /// Waits for the response of this server. If it has stopped leading, the request is handled again.
     fn run_here_first(mut self, response: Pending<'static, Outcome>) -> Pending<'static, Outcome> {
-        let needs_leader = self.rules.waits && !self.is_stale();
         // An `async fn` would keep two copies of the relay in its future.
         Box::pin(async move {
             let outcome = tokio::select! {
                 biased;
                 outcome = response => outcome,
-                () = self.api.cluster.leader_lost(self.rules.sender), if needs_leader => {
+                () = self.api.cluster.leader_lost(self.rules.sender), if self.waits_at_leader() => {
                     return Err(HttpError::no_leader());
                 }
             };
@@ -171,6 +170,7 @@ impl Relay {
                 biased;
                 result = cluster.handle(self.rules, |place| self.attempt(place, wait, call.take())) => result,
                 () = cluster.server_lost(SERVER_LOST_WAIT), if self.may_read_copy() => Err(CallError::TimedOut),
+                () = cluster.leader_lost(self.rules.sender), if self.waits_at_leader() => Err(CallError::NoLeader),
             };
             match result {
                 Ok(outcome) => outcome,
@@ -274,6 +274,11 @@ impl Relay {
             true => rpc.preferring_leader(),
             false => rpc.clone(),
         }
+    }
+
+    /// Whether this is a blocking query that must end without a leader, because it could miss changes.
+    fn waits_at_leader(&self) -> bool {
+        self.rules.waits && !self.is_stale()
     }
 
     fn is_stale(&self) -> bool {
