@@ -45,7 +45,7 @@ fn lost_registrations_return_without_waiting_for_anti_entropy() {
     });
 }
 
-/// The query has waited at the former leader first. A server that is cut off would miss changes until the end of the wait.
+/// A follower forwards the query, becomes the leader, and is then cut off. It must not keep the query waiting.
 fn blocking_query_ends_when_a_new_leader_loses_its_majority() {
     World::run(&[(3, 0)], "", |world| {
         let former = world.leader("dc1");

@@ -188,7 +188,7 @@ fn older_servers_take_no_part_in_the_link() {
     );
 }
 
-/// 0.1.0 has stored certificates with a key of their own, and the first connections of the server use that key.
+/// A certificate that 0.1.0 stored does not have the host's key. The server opens its first connections with that certificate.
 fn server_whose_certificate_lacks_its_key_gets_a_copy() {
     let oak = Site::joined("oak", &[]);
     let third = Site::joined("third", &[&oak.invite(&["-datacenter=dc3"])]);

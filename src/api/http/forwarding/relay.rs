@@ -276,7 +276,7 @@ impl Relay {
         }
     }
 
-    /// Whether this is a blocking query that must end without a leader, because it could miss changes.
+    /// Whether this is a blocking query that needs a leader. It ends if there is none, because it could miss changes.
     fn waits_at_leader(&self) -> bool {
         self.rules.waits && !self.is_stale()
     }
