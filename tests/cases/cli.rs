@@ -397,7 +397,7 @@ fn second_lock_waits_until_the_first_is_released() {
     );
     assert!(!second.stdout().contains("second"));
     first.signal("INT");
-    assert_eq!(first.finish(COMMAND_LIMIT).code, Some(0));
+    assert_eq!(first.finish(COMMAND_LIMIT).code, Some(2));
     second.wait_for_log("second");
     assert_eq!(second.finish(COMMAND_LIMIT).code, Some(0));
     assert!(
@@ -423,7 +423,7 @@ fn losing_the_lock_stops_the_program() {
         assert_eq!(agent.request("PUT", &format!("/v1/session/destroy/{session}"), "").0, 200);
         lock.wait_for_log("Lock lost, killing child");
         lock.wait_for_log("asked");
-        assert_eq!(lock.finish(COMMAND_LIMIT).code, Some(0));
+        assert_eq!(lock.finish(COMMAND_LIMIT).code, Some(2));
         assert!(kill(Pid::from_raw(program), None).is_err(), "the program still runs");
         assert_eq!(agent.get("/v1/kv/?keys"), serde_json::json!([]), "{n}");
     }
@@ -436,7 +436,7 @@ fn program_stops_if_the_agent_is_lost() {
     let mut lock = start(&agent, &["lock", "-monitor-retry=0", "p", "echo started; sleep 1000"]);
     lock.wait_for_log("started");
     drop(agent);
-    assert_eq!(lock.finish(COMMAND_LIMIT).code, Some(0));
+    assert_eq!(lock.finish(COMMAND_LIMIT).code, Some(2));
     assert!(lock.stderr().starts_with("Lock lost, killing child\n"), "{}", lock.stderr());
 }
 
@@ -450,7 +450,7 @@ fn lock_can_be_interrupted_while_the_agent_hangs() {
     lock.signal("INT");
     lock.wait_for_log("Error running handler: the program was stopped");
     lock.signal("INT");
-    assert_eq!(lock.finish(COMMAND_LIMIT).code, Some(0));
+    assert_eq!(lock.finish(COMMAND_LIMIT).code, Some(2));
     let stderr = lock.stderr();
     assert!(stderr.contains("the agent does not respond; the lock ends with its session"), "{stderr}");
 }
@@ -467,11 +467,11 @@ fn lock_has_at_most_the_allowed_number_of_holders() {
     support::wait_for("the third to contend", contends, String::new);
     assert_eq!(third.stdout(), "");
     first.signal("INT");
-    assert_eq!(first.finish(COMMAND_LIMIT).code, Some(0));
+    assert_eq!(first.finish(COMMAND_LIMIT).code, Some(2));
     third.wait_for_log("held");
     second.signal("INT");
     third.signal("INT");
-    assert_eq!((second.finish(COMMAND_LIMIT).code, third.finish(COMMAND_LIMIT).code), (Some(0), Some(0)));
+    assert_eq!((second.finish(COMMAND_LIMIT).code, third.finish(COMMAND_LIMIT).code), (Some(2), Some(2)));
     assert_eq!(agent.get("/v1/kv/?keys"), serde_json::json!([]));
 }
 

@@ -45,9 +45,9 @@ pub struct Lock {
     /// run the program with a shell (default true)
     #[arg(long)]
     shell: Option<bool>,
-    /// exit with code 2 if the program fails
-    #[arg(long)]
-    child_exit_code: bool,
+    /// no effect: the exit code is always 2 if the program fails
+    #[arg(long = "child-exit-code")]
+    _child_exit_code: bool,
     /// print each step
     #[arg(long)]
     verbose: bool,
@@ -60,6 +60,8 @@ pub struct Lock {
 
 /// Maximum time to release the lock. After that, the lock ends when its session expires.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Exit code if the program has failed, or was stopped before its end.
+const PROGRAM_FAILED: u8 = 2;
 
 pub async fn lock(client: Client, arguments: Lock) -> Outcome {
     let Some(prefix) = arguments.prefix.as_deref().filter(|_| !arguments.program.is_empty()) else {
@@ -171,8 +173,7 @@ async fn hold(
         Ok(()) => Ok(()),
         Err(text) => {
             print_error(format_args!("Error running handler: {text}"));
-            let code = if arguments.child_exit_code { 2 } else { 0 };
-            Err(Failure::silent(code))
+            Err(Failure::silent(PROGRAM_FAILED))
         }
     }
 }
