@@ -16,9 +16,6 @@ use lictor_io::{
 const OWN_FILE_WAIT: Duration = Duration::from_secs(5);
 
 pub async fn after_deletion(client: &Client, response: &Response, prefix: &str) {
-    if prefix.is_empty() {
-        print_error("The prefix was empty, so all keys of the datacenter were deleted.");
-    }
     // `snapshot recover` strips one leading slash from its prefix.
     let slash = if prefix.is_empty() || prefix.starts_with('/') { "/" } else { "" };
     let command = format!("recover -prefix={}", shell_word(&format!("{slash}{prefix}")));

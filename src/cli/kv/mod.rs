@@ -15,6 +15,7 @@ use super::{
     output::{print, print_bytes, print_exact},
     undo_hint,
 };
+use lictor_api::http::clean_path;
 use lictor_io::{net::reason, plain_text};
 
 #[derive(Args)]
@@ -74,6 +75,9 @@ pub struct Delete {
     /// delete all keys that start with the prefix
     #[arg(long)]
     recurse: bool,
+    /// allow an empty prefix with -recurse, which deletes all keys of the datacenter
+    #[arg(long)]
+    all: bool,
     /// delete only if the index of the key is still that of -modify-index
     #[arg(long)]
     cas: bool,
@@ -122,6 +126,11 @@ pub async fn read(client: &Client, request: Request) -> Result<(Vec<Entry>, u64)
 
 pub fn path(key: &str) -> String {
     format!("/v1/kv/{key}")
+}
+
+/// Returns the key to which agents redirect a path with this key. A final slash remains.
+fn clean(key: &str) -> String {
+    clean_path(&format!("/{key}")).trim_start_matches('/').into()
 }
 
 const QUERY_ERROR: &str = "Error querying Consul agent";
@@ -250,7 +259,11 @@ pub async fn delete(client: Client, arguments: Delete) -> Outcome {
     let key = arguments.key.as_deref().unwrap_or("");
     let key = key.strip_prefix('/').unwrap_or(key);
     let refused = match (recurse, cas) {
+        (false, _) if arguments.all => Some("Cannot specify -all without -recurse!"),
         (false, _) if key.is_empty() => Some("Error! Missing KEY argument"),
+        (true, false) if clean(key).is_empty() && !arguments.all => Some(
+            "Error! The prefix is empty, so this would delete all keys of the datacenter. Add -all if you want that.",
+        ),
         (true, true) => Some("Cannot specify both -cas and -recurse!"),
         (_, true) if index == 0 => {
             Some("Cannot delete a key that does not exist. Provide a -modify-index greater than than 0.")

@@ -7,14 +7,13 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Entry, QUERY_ERROR, path, read, read_data, without_colon};
+use super::{Entry, QUERY_ERROR, clean, path, read, read_data, without_colon};
 use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{Progress, print, print_exact, reformat},
 };
-use lictor_api::http::clean_path;
 use lictor_catalog::is_printable;
 use lictor_io::plain_text;
 
@@ -112,11 +111,6 @@ fn parse(data: Vec<u8>) -> Result<Vec<ExportedKey>, String> {
         }
     }
     Ok(all)
-}
-
-/// Returns the key to which agents redirect a path with this key. A final slash remains.
-fn clean(key: &str) -> String {
-    clean_path(&format!("/{key}")).trim_start_matches('/').into()
 }
 
 /// Returns whether the path of a request can name this key.

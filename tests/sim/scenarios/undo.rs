@@ -54,7 +54,7 @@ fn export(first: &Site) -> String {
 }
 
 fn delete(site: &Site, prefix: &str) -> Finished {
-    site.run(&["kv", "delete", "-recurse", prefix])
+    site.run(&["kv", "delete", "-recurse", "-all", prefix])
 }
 
 fn save(first: &Site) -> String {
@@ -111,9 +111,8 @@ fn printed_command_undoes_a_deletion_from_any_host() {
     let before = export(&oak);
 
     // Only the first server has admin.token, so its own file is the best one.
-    let deleted = oak.run(&["kv", "delete", "-recurse"]);
+    let deleted = oak.run(&["kv", "delete", "-recurse", "-all"]);
     assert_eq!(deleted.stdout, "Success! Deleted keys with prefix: \n");
-    assert_prints(&deleted, &["all keys of the datacenter were deleted"]);
     assert_prints(&oak.run(&hint(&deleted, &oak)), &["Added: 14 keys"]);
     assert_eq!(export(&oak), before);
 
@@ -182,10 +181,7 @@ fn only_new_and_large_deletions_make_undo_files() {
     assert_eq!([&oak, &elm].map(|site| undo_files(site).len()), [3, 0], "old log entries make no files");
 
     configure(&oak, "backup { enabled = false }");
-    assert_prints(
-        &delete(&oak, ""),
-        &["all keys", "an earlier backup to `lictor snapshot recover -prefix=/`"],
-    );
+    assert_prints(&delete(&oak, ""), &["an earlier backup to `lictor snapshot recover -prefix=/`"]);
     assert_eq!(undo_files(&oak).len(), 3);
 }
 
