@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{Entry, QUERY_ERROR, clean, path, read, read_data, without_colon};
 use crate::{
-    client::{Client, Request},
+    client::{Client, Request, Visibility},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{Progress, print, print_exact, reformat},
@@ -50,6 +50,12 @@ pub async fn export(client: Client, Export { prefix }: Export) -> Outcome {
     let prefix = prefix.strip_prefix('/').unwrap_or(prefix);
     let (entries, _) =
         read(&client, Request::get(path(prefix)).with("recurse", "")).await.context(QUERY_ERROR)?;
+    // Without a token, the agent does not say whether it has hidden keys.
+    if entries.is_empty() && client.visibility() != Visibility::Complete {
+        return Err(Failure::new(
+            "Error exporting: found no key that the token may read; pass a token with key:read by -token-file",
+        ));
+    }
     print_exact(write(entries).context("Error exporting")?)
 }
 

@@ -12,6 +12,7 @@ use crate::{
 };
 
 scenarios![
+    export_fails_if_the_token_hides_all_keys,
     printed_command_undoes_a_deletion_from_any_host,
     printed_command_undoes_a_restore,
     only_new_and_large_deletions_make_undo_files,
@@ -95,6 +96,23 @@ fn assert_prints(finished: &Finished, texts: &[&str]) {
 #[track_caller]
 fn assert_fails(finished: &Finished, text: &str) {
     assert!(!finished.is_success() && finished.stderr.contains(text), "{finished:?}");
+}
+
+fn export_fails_if_the_token_hides_all_keys() {
+    let oak = Site::joined("oak", &[]);
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    assert_eq!(export(&oak).trim(), "[]");
+    fill(&oak, "app/", 2);
+    fill(&oak, "other/", 2);
+    let token = oak.token_with(r#"key_prefix "app/" { policy = "read" }"#);
+
+    for arguments in [&[][..], &["app/"], &["-token", &token, "other/"]] {
+        let exported = ash.run(&[&["kv", "export"], arguments].concat());
+        assert_fails(&exported, "no key that the token may read");
+        assert_eq!(exported.stdout, "");
+    }
+    assert_prints(&ash.run(&["kv", "export", "-token", &token]), &["app/", "Some results are hidden"]);
+    assert_eq!(ash.run(&["kv", "export", "-token", &token, "app/none/"]).success().trim(), "[]");
 }
 
 fn printed_command_undoes_a_deletion_from_any_host() {
