@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
+    path::PathBuf,
 };
 
 use serde_json::{Value, json};
@@ -18,9 +19,17 @@ use lictor_io::net::reachable_address;
 pub(super) struct Bootstrap<'a> {
     pub proxy: &'a Registered,
     pub grpc: &'a Grpc,
-    pub admin: SocketAddr,
+    pub admin: Admin,
     pub token: &'a str,
     pub flags: &'a Envoy,
+}
+
+/// The address of Envoy's admin interface. That interface shows the token, and has no access control.
+pub(super) enum Admin {
+    /// The address of `-admin-bind`.
+    Port(SocketAddr),
+    /// A socket that only Envoy's user can open. It is created only for the listeners of metrics and readiness.
+    PrivateSocket(PathBuf),
 }
 
 const AGENT: &str = "local_agent";
@@ -45,22 +54,22 @@ impl Bootstrap<'_> {
     /// Returns which key of `Config` is invalid.
     pub fn json(&self) -> Result<Value, String> {
         let (listeners, mut clusters) = (self.monitoring_listeners()?, vec![self.agent_cluster()]);
-        if !listeners.is_empty() {
-            clusters.push(cluster(ADMIN, "STATIC", vec![ip_address(reachable_address(self.admin))]));
+        let is_monitored = !listeners.is_empty();
+        if is_monitored {
+            let address = match &self.admin {
+                Admin::Port(address) => ip_address(reachable_address(*address)),
+                Admin::PrivateSocket(path) => json!({ "pipe": { "path": path.to_string_lossy() } }),
+            };
+            clusters.push(cluster(ADMIN, "STATIC", vec![address]));
         }
         let mut metadata = json!({ "namespace": "default", "partition": "default" });
         if let Some(node) = &self.proxy.node {
             metadata["node_name"] = json!(node);
         }
-        let mut admin = json!({ "address": ip_address(self.admin) });
-        if let Some(path) = self.flags.admin_access_log_path.as_ref().filter(|path| !path.is_empty()) {
-            let log = extension("access_loggers.file.v3.FileAccessLog", json!({ "path": path }));
-            admin["access_log"] = json!([{ "name": "access_log", "typed_config": log }]);
-        }
         let source = json!({ "ads": {}, "initial_fetch_timeout": "0s", "resource_api_version": "V3" });
         let pauses = json!({ "retry_back_off": { "base_interval": "0.25s", "max_interval": "5s" } });
         Ok(json!({
-            "admin": admin,
+            "admin": self.admin_interface(is_monitored),
             "node": { "cluster": self.proxy.settings.destination_service_name, "id": self.proxy.id, "metadata": metadata },
             "layered_runtime": {
                 "layers": [{ "name": "base", "static_layer": { "re2.max_program_size.error_level": 1 << 20 } }],
@@ -81,6 +90,22 @@ impl Bootstrap<'_> {
                 },
             },
         }))
+    }
+
+    fn admin_interface(&self, is_monitored: bool) -> Value {
+        let address = match &self.admin {
+            Admin::Port(address) => ip_address(*address),
+            Admin::PrivateSocket(path) if is_monitored => {
+                json!({ "pipe": { "path": path.to_string_lossy(), "mode": 0o600 } })
+            }
+            Admin::PrivateSocket(_) => return json!({}),
+        };
+        let mut admin = json!({ "address": address });
+        if let Some(path) = self.flags.admin_access_log_path.as_ref().filter(|path| !path.is_empty()) {
+            let log = extension("access_loggers.file.v3.FileAccessLog", json!({ "path": path }));
+            admin["access_log"] = json!([{ "name": "access_log", "typed_config": log }]);
+        }
+        admin
     }
 
     fn setting(&self, key: &str) -> &str {

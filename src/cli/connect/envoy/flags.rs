@@ -28,9 +28,9 @@ pub struct Envoy {
     /// directory with such files (default $CONSUL_GRPC_CAPATH)
     #[arg(long, value_name = "DIRECTORY")]
     pub(super) grpc_ca_path: Option<String>,
-    /// address of Envoy's admin interface, which shows the token; each Envoy on a host needs its own
-    #[arg(long, value_name = "IP:PORT", default_value = "localhost:19000")]
-    pub(super) admin_bind: String,
+    /// address of Envoy's admin interface, which shows the token to all its clients (default: none)
+    #[arg(long, value_name = "IP:PORT")]
+    pub(super) admin_bind: Option<String>,
     /// file for the log of requests to that interface
     #[arg(long, value_name = "FILE")]
     pub(super) admin_access_log_path: Option<String>,

@@ -6,13 +6,16 @@ pub mod grpc;
 mod registration;
 mod telemetry;
 
-use std::{fs::File, io, os::unix::process::CommandExt, process::Command, time::Duration};
+use std::{env, fs::File, io, os::unix::process::CommandExt, process::Command, time::Duration};
 
 use serde_json::Value;
 use tokio::time::timeout;
 
 pub use self::flags::Envoy;
-use self::{bootstrap::Bootstrap, grpc::Grpc};
+use self::{
+    bootstrap::{Admin, Bootstrap},
+    grpc::Grpc,
+};
 use crate::{
     agent::raise_open_files_limit,
     client::{Client, TlsFlags},
@@ -37,7 +40,7 @@ const VALIDATION_LIMIT: Duration = Duration::from_secs(20);
 
 pub async fn envoy(client: Client, flags: Envoy, tls: TlsFlags) -> Outcome {
     let lookup = flags.lookup().map_err(Failure::new)?;
-    let admin = bootstrap::bind_address("-admin-bind", &flags.admin_bind).map_err(Failure::new)?;
+    let admin = admin_address(&flags).map_err(Failure::new)?;
     let proxy = registration::find(&client, &lookup, &flags).await?;
     let grpc = Grpc::new(&client, &flags, tls).await.map_err(Failure::new)?;
     let bootstrap = Bootstrap { proxy: &proxy, grpc: &grpc, admin, token: client.token(), flags: &flags };
@@ -47,6 +50,11 @@ pub async fn envoy(client: Client, flags: Envoy, tls: TlsFlags) -> Outcome {
     for warning in xds::unsupported(&proxy.settings).into_iter().chain(bootstrap.unsupported()).chain(invalid)
     {
         print_error(format!("Warning: {warning}"));
+    }
+    if let Admin::Port(address) = bootstrap.admin {
+        print_error(format!(
+            "Warning: -admin-bind shows the token to every user who can connect to {address}."
+        ));
     }
     if flags.bootstrap {
         return print_exact(format!("{json:#}"));
@@ -74,6 +82,15 @@ pub async fn envoy(client: Client, flags: Envoy, tls: TlsFlags) -> Outcome {
         "Cannot start {:?}: {error}; install Envoy, or name its file with -envoy-binary",
         flags.envoy_binary
     )))
+}
+
+fn admin_address(flags: &Envoy) -> Result<Admin, String> {
+    if let Some(text) = flags.admin_bind.as_deref().filter(|text| !text.is_empty()) {
+        return bootstrap::bind_address("-admin-bind", text).map(Admin::Port);
+    }
+    // The name is random, so that another user cannot create the file first.
+    let name = format!("lictor-envoy-{:016x}.sock", fastrand::u64(..));
+    Ok(Admin::PrivateSocket(env::temp_dir().join(name)))
 }
 
 /// Lets Envoy check a configuration, and returns why it rejects it.
