@@ -7,6 +7,7 @@
 //! Only root's command and its unit write those files. The agent reads their public parts.
 
 pub mod authority;
+pub mod ownership;
 pub mod records;
 pub mod roots;
 #[cfg(test)]

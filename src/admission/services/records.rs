@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::authority::{DAY_SECS, LEAF_SECS};
+use super::{
+    authority::{DAY_SECS, LEAF_SECS},
+    ownership::{check_certificate, check_trust},
+};
 use lictor_catalog::{Rotation, RotationStep};
 use lictor_io::{atomic_file::read_json, supervisor::Cause};
 
@@ -55,16 +58,26 @@ pub const ROTATION_WAIT: Duration = Duration::from_secs(110);
 const SPREAD_SECS: i64 = 60 * 60;
 
 impl Records {
-    /// Reads the records in a directory. A missing or damaged one is left out.
+    /// Reads the records in a directory. A missing or damaged one is left out. One that another user can change is replaced
+    /// by that error, because root writes nothing there.
     pub fn read(directory: &Path) -> Records {
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-        let certificates = entries.filter_map(|entry| {
-            Some((entry.file_name().into_string().ok()?, read_json(&entry.path().join(RECORD_FILE)).ok()??))
-        });
-        Records {
-            certificates: certificates.take(CERTIFICATES_MAX).collect(),
-            trust: read_json(&directory.join(TRUST_FILE)).ok().flatten(),
-        }
+        let certificates =
+            entries.filter(|entry| entry.path().join(RECORD_FILE).exists()).filter_map(|entry| {
+                let record = match check_certificate(&entry.path()) {
+                    Ok(()) => read_json(&entry.path().join(RECORD_FILE)).ok()??,
+                    Err(error) => {
+                        CertificateRecord { error: Some(error.to_string()), ..CertificateRecord::default() }
+                    }
+                };
+                Some((entry.file_name().into_string().ok()?, record))
+            });
+        let trust_path = directory.join(TRUST_FILE);
+        let trust = match check_trust(&trust_path) {
+            Ok(()) => read_json(&trust_path).ok().flatten(),
+            Err(error) => Some(TrustRecord { error: Some(error.to_string()), ..TrustRecord::default() }),
+        };
+        Records { certificates: certificates.take(CERTIFICATES_MAX).collect(), trust }
     }
 
     pub fn is_empty(&self) -> bool {

@@ -31,6 +31,7 @@ use crate::{
     init::unit,
 };
 use lictor_admission::services::{
+    ownership::check_certificate,
     records::{CertificateRecord, RECORD_FILE},
     roots::{Roots, Signed, id_of},
 };
@@ -108,17 +109,20 @@ impl<'a> Certificate<'a> {
     }
 
     pub fn settings(&self) -> Result<Option<Settings>, String> {
+        self.check_owners()?;
         read_json(&self.path.join(SETTINGS_FILE))
     }
 
     /// Gets a certificate for other settings. They are stored only if the servers sign it.
     pub async fn change(&self, client: &Client, settings: &Settings) -> Result<(), String> {
+        self.check_owners()?;
         self.renew(client, settings).await?;
         atomic_file::write_json(&self.path.join(SETTINGS_FILE), settings)
     }
 
     /// Renews the certificate if that is due, reloads its programs, and records the result. Returns whether it has done either.
     pub async fn keep_current(&self, client: &Client, roots: Option<&Roots>) -> Result<bool, String> {
+        self.check_owners()?;
         let loaded: CertificateRecord =
             read_json(&self.path.join(RECORD_FILE)).ok().flatten().unwrap_or_default();
         let result = self.update(client, roots, &loaded).await;
@@ -130,6 +134,11 @@ impl<'a> Certificate<'a> {
 
     pub fn remove(&self) -> Result<(), String> {
         fs::remove_dir_all(&self.path).map_err(with_path(&self.path))
+    }
+
+    /// Checks that root may read and write these files. Another user could add a command, or a link to any file.
+    fn check_owners(&self) -> Result<(), String> {
+        check_certificate(&self.path).map_err(|error| error.to_string())
     }
 
     /// Returns the record of the certificate that the programs have afterwards.

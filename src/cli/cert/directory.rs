@@ -8,7 +8,6 @@
 
 use std::{
     fs::{self, File},
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -22,7 +21,7 @@ use crate::{
         permissions::set_mode,
     },
 };
-use lictor_admission::services::roots::Roots;
+use lictor_admission::services::{ownership::check_directory, roots::Roots};
 use lictor_catalog::Text;
 use lictor_io::{
     atomic_file::{self, with_path},
@@ -45,7 +44,6 @@ pub struct Locked<'a> {
 const LOCK_FILE: &str = ".lock";
 /// Time limit for another `lictor cert` to finish its work. The command fails after it.
 const LOCK_WAIT: Duration = Duration::from_secs(180);
-const STICKY: u32 = 0o1000;
 
 impl Directory {
     /// Returns the directory of this host. It is never in the agent's data directory, which the agent's user can write.
@@ -74,7 +72,7 @@ impl Directory {
     /// Creates the directory if it is missing, and waits for other commands.
     pub async fn lock(&self) -> Result<Locked<'_>, String> {
         if rustix::process::geteuid().is_root() {
-            check_owners(&self.path)?;
+            check_directory(&self.path).map_err(|error| error.to_string())?;
         } else if self.is_system() {
             return Err(format!("only root can write {}; use sudo, or set LICTOR_DIR", self.path.display()));
         }
@@ -151,22 +149,4 @@ pub fn publish(path: &Path, bytes: &[u8]) -> Result<bool, String> {
 
 pub fn publish_json(path: &Path, value: &impl Serialize) -> Result<bool, String> {
     publish(path, &serde_json::to_vec(value).map_err(|error| error.to_string())?)
-}
-
-/// Checks that no other user can replace a part of the path, because root runs the commands that are stored there.
-fn check_owners(path: &Path) -> Result<(), String> {
-    let resolved = path.ancestors().find_map(|part| fs::canonicalize(part).ok()).unwrap_or_default();
-    for part in path.ancestors().chain(resolved.ancestors()) {
-        let Ok(found) = fs::symlink_metadata(part) else { continue };
-        let is_writable = found.mode() & 0o002 != 0 || found.mode() & 0o020 != 0 && found.gid() != 0;
-        // In a directory such as `/tmp`, only the owner of an entry can replace it.
-        let is_shared = found.mode() & STICKY != 0 && part != path;
-        if found.uid() != 0 || is_writable && !is_shared && !found.is_symlink() {
-            return Err(format!(
-                "{}: another user can change this; expected a directory that only root can write",
-                part.display()
-            ));
-        }
-    }
-    Ok(())
 }

@@ -9,6 +9,7 @@ use std::{
 use super::directory::{Locked, publish, publish_json};
 use crate::init::unit;
 use lictor_admission::services::{
+    ownership::check_trust,
     records::{TRUST_FILE, TrustRecord},
     roots::{Roots, id_of},
 };
@@ -38,6 +39,7 @@ pub fn is_enabled(directory: &Locked) -> bool {
 /// Makes the host trust exactly the current roots. Returns whether that has changed anything.
 pub async fn keep_current(directory: &Locked<'_>, roots: &Roots) -> Result<bool, String> {
     let path = directory.file(TRUST_FILE);
+    check_trust(&path).map_err(|error| error.to_string())?;
     let former: Option<TrustRecord> = read_json(&path)
         .map_err(|error| format!("{error}; run `lictor cert trust -undo`, and then `lictor cert trust`"))?;
     let result = update(directory, roots, former.as_ref()).await;

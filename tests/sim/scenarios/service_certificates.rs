@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, Permissions},
-    os::unix::fs::{MetadataExt, PermissionsExt},
+    os::unix::fs::{MetadataExt, PermissionsExt, chown},
     sync::atomic::Ordering::Relaxed,
 };
 
@@ -31,6 +31,7 @@ scenarios![
     root_needs_access_control_and_upgraded_servers,
     servers_that_were_secured_by_hand_create_no_root,
     root_user_refuses_a_directory_that_others_can_change,
+    root_user_obeys_no_file_that_others_can_change,
 ];
 
 const DAY_SECS: i64 = 24 * 60 * 60;
@@ -395,4 +396,48 @@ fn root_user_refuses_a_directory_that_others_can_change() {
         fs::set_permissions(path, former).unwrap();
     }
     oak.run(&["cert", "renew"]).success();
+}
+
+fn root_user_obeys_no_file_that_others_can_change() {
+    const OTHER_USER: u32 = 12345;
+    let oak = Site::joined("oak", &[]);
+    let ash = Site::joined("ash", &[&oak.invite(&["-services=api,web"])]);
+    let files = Files::of(&ash.folder);
+    ash.run(&["cert", "trust"]).success();
+    if fs::metadata(&files.0).unwrap().uid() != 0 {
+        // Only root can give files away.
+        return;
+    }
+    let issue = ["cert", "issue", "api", "-owner", &OTHER_USER.to_string()];
+    ash.run(&issue).success();
+    let give = |name: &str, user| chown(files.0.join(name), Some(user), None).unwrap();
+
+    for (name, advice) in [
+        ("api", "-owner USER"),
+        ("api/settings.json", "-owner USER"),
+        ("api/current", "-owner USER"),
+        ("api/current/state.json", "-owner USER"),
+        ("trust.json", "cert trust -undo"),
+    ] {
+        ash.run(&["cert", "renew"]).success();
+        give(name, OTHER_USER);
+        assert_refused(ash.run(&["cert", "renew"]), advice);
+        assert!(ash.run(&["cert", "list"]).success().contains(advice), "{name}");
+        give(name, 0);
+    }
+
+    // The other user changes the certificate, so that a reload is due.
+    give("api", OTHER_USER);
+    let marker = ash.folder.join("marker");
+    let settings = json!({"services": ["api"], "command": format!("touch {}", marker.display())});
+    fs::write(files.0.join("api/settings.json"), settings.to_string()).unwrap();
+    fs::write(files.0.join("api/state.json"), "{}").unwrap();
+    assert_refused(ash.run(&["cert", "renew"]), "-owner USER");
+    assert_refused(ash.run(&issue), "-owner USER");
+    oak.wait_for_problem(&[NOT_RENEWED, "-owner USER"]);
+
+    fs::remove_dir_all(files.0.join("api")).unwrap();
+    ash.run(&issue).success();
+    oak.wait_for_status(Finished::is_success);
+    assert!(!marker.exists());
 }
