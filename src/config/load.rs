@@ -13,7 +13,7 @@ use super::{
         sources::{self, FileTexts},
     },
     interfaces,
-    security::{auto_encrypt, ignored_keys, secured_data, tls},
+    security::{auto_encrypt, ignored_keys, own_names, secured_data, tls},
     services::{config_entries, definitions::Definitions, grpc},
     settings, watches,
 };
@@ -187,6 +187,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
         directory.filter(|_| config.is_invited()).map(net::tls::service_certificates);
     auto_encrypt::check(&mut top, config);
     secured_data::check(&top, config);
+    config.agent.reloadable.http.own_names = own_names::find(config);
     super::dns::transfer::apply(&mut top, config.server, &mut config.agent.reloadable.dns);
     super::services::kubernetes::check(&mut top, config, flags.validate);
     super::cluster::backup::complete(&mut top, config);

@@ -179,7 +179,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
     config
 }
 
-fn host_name() -> String {
+pub(crate) fn host_name() -> String {
     nix::unistd::gethostname()
         .ok()
         .and_then(|name| name.into_string().ok())
@@ -390,7 +390,8 @@ fn normalized_domain(text: String) -> String {
 }
 
 fn read_http(top: &mut Fields, dev: bool) -> http::Settings {
-    let mut http = http::Settings { pretty: dev, exempts_loopback: true, ..Default::default() };
+    let mut http =
+        http::Settings { pretty: dev, exempts_loopback: true, checks_every_host: dev, ..Default::default() };
     for (key, setting) in [
         ("default_query_time", &mut http.query_wait),
         ("max_query_time", &mut http.query_wait_max),

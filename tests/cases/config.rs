@@ -207,7 +207,8 @@ fn summary(config: &Config, host_name: &str) -> Vec<String> {
         format!("tls recursors {:?}", tls.recursor_authorities),
         format!("tls of checks {}, named {:?}", tls.checks, tls.server_name.replace(host_name, "HOST")),
         format!("http sockets {:?}", agent.http_sockets),
-        format!("http {http:?}"),
+        // The own names depend on the machine.
+        format!("http {:?}", lictor_api::http::Settings { own_names: Default::default(), ..http.clone() }),
         format!("telemetry {telemetry:?}"),
         format!("scripts {:?}", config.scripts),
         format!(

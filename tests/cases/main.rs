@@ -9,6 +9,7 @@ mod datacenter;
 mod differential;
 mod dns;
 mod external_checks;
+mod foreign_pages;
 #[cfg(debug_assertions)]
 #[path = "../fuzz/shared/mod.rs"]
 mod fuzz;

@@ -1,12 +1,14 @@
 //! Tests how the web page signs in with the links of `lictor ui`, and what it says when a token stops working.
 
+use std::net::Ipv4Addr;
+
 use serde_json::{Value, json};
 
 use crate::{
     page::{assert_accessible, assert_no_errors, wait_for_element},
     page_access::click,
     page_lists::go,
-    support::{browser::Page, request, run, site::Site},
+    support::{Agent, Backend, browser::Page, request, run, site::Site},
 };
 
 const WEB: (&str, &str) = ("web.hcl", r#"service { name = "web", port = 80 }"#);
@@ -162,4 +164,24 @@ fn deleted_or_expired_token_leads_back_to_the_sign_in() {
     page.wait_for_text("Your token expired at ");
     click(&page, "", "Forget token");
     page.wait_for_text("Continue without a token");
+}
+
+#[test]
+fn page_of_another_site_cannot_write() {
+    let agent = Agent::start(&["-dev"]);
+    let other_server = Backend::start(Ipv4Addr::LOCALHOST, "a page");
+    let port = other_server.addr.port();
+    let Some(page) = Page::open("about:blank") else { return };
+    let url = format!("http://{}/v1/query?token=x", agent.http());
+    for (site, status, queries) in [("evil.example", 403, 0), ("wiki.internal", 200, 1)] {
+        let code = format!(
+            "await page.goto('http://{site}:{port}/');
+            const response = page.waitForResponse('{url}');
+            const options = {{ method: 'POST', mode: 'no-cors', body: JSON.stringify({{ Name: 'web', Service: {{ Service: 'web' }} }}) }};
+            await page.evaluate((options) => fetch('{url}', options).then(() => {{}}, () => {{}}), options);
+            return (await response).status()"
+        );
+        assert_eq!(page.run(&code), status, "{site}");
+        assert_eq!(agent.get("/v1/query").as_array().unwrap().len(), queries, "{site}");
+    }
 }

@@ -59,7 +59,7 @@ pub use page::{PATH as PAGE_PATH, PageFiles};
 pub use request::Api;
 pub use response::proxy::{Key, PROXY, Shape, stored_proxy};
 pub use routing::route_table::clean as clean_path;
-pub use settings::{Limits, Mode, Rates, Settings, UnixSocket, response_header};
+pub use settings::{Limits, Mode, OwnNames, Rates, Settings, UnixSocket, response_header};
 pub use transport::serve::{BindError, Server, UnixError, bind_all};
 pub use typed_time::{ParseTimeError, TypedTime};
 pub use undo_file::{UndoFile, UndoState};

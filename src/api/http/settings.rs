@@ -47,6 +47,18 @@ pub struct Settings {
     pub page_path: Option<String>,
     /// Whether the web page offers no changes. The HTTP API still accepts them.
     pub is_page_read_only: bool,
+    /// Whether all listeners without TLS refuse a foreign `Host`. Otherwise, they do so only for clients on loopback.
+    pub checks_every_host: bool,
+    pub own_names: OwnNames,
+}
+
+/// The names that are not foreign in the headers `Host` and `Origin`. They are in lower case, and have no final dot.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct OwnNames {
+    /// The names of this host.
+    pub hosts: Vec<String>,
+    /// The domains of the catalog.
+    pub domains: Vec<String>,
 }
 
 /// Requests per second, for all clients together. `None` means no limit.
@@ -130,6 +142,8 @@ impl Default for Settings {
             page: None,
             page_path: None,
             is_page_read_only: false,
+            checks_every_host: false,
+            own_names: OwnNames::default(),
         }
     }
 }

@@ -5,5 +5,6 @@ pub(crate) mod audit;
 pub(crate) mod auto_encrypt;
 pub(crate) mod encryption;
 pub(crate) mod ignored_keys;
+pub(crate) mod own_names;
 pub(crate) mod secured_data;
 pub(crate) mod tls;

@@ -14,6 +14,8 @@ const FLAGS = [
   "--disable-background-networking",
   "--disable-component-update",
   "--disable-sync",
+  "--no-proxy-server",
+  "--host-resolver-rules=MAP evil.example 127.0.0.1, MAP wiki.internal 127.0.0.1",
 ];
 
 /** Runs in each document, and saves its last message. The page removes a message after 5 s, which a slow test misses. */

@@ -5,6 +5,7 @@ pub(crate) mod anonymous;
 pub(crate) mod blocked;
 #[cfg(debug_assertions)]
 pub(crate) mod documented;
+pub(crate) mod foreign;
 pub(crate) mod rights;
 pub(crate) mod route;
 pub(crate) mod route_table;

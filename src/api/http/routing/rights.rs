@@ -46,8 +46,8 @@ impl Api {
         Ok(self.cluster.token_resolver().authorize(&caller.token, TokenScope::Agent).await?)
     }
 
-    /// Checks that a token exists, and is not the anonymous one.
-    pub(super) async fn require_token(&self, token: Secret) -> Result<(), HttpError> {
+    /// Checks that a token exists, and is not the anonymous one. `refusal` is the error for a request without a token.
+    pub(super) async fn require_token(&self, token: Secret, refusal: &str) -> Result<(), HttpError> {
         let authorization = match token.0.is_empty() {
             true => None,
             false => self.authorize(&Caller { token, ..Caller::default() }).await?,
@@ -55,9 +55,9 @@ impl Api {
         let text = match authorization {
             Some(it) if it.is_unchecked() => "Permission denied: no server can check this token now",
             Some(it) if !it.is_anonymous() => return Ok(()),
-            _ => "Permission denied: each request to this port needs a token",
+            _ => refusal,
         };
-        Err(HttpError::new(StatusCode::FORBIDDEN, text))
+        Err(HttpError::new(StatusCode::FORBIDDEN, text.to_string()))
     }
 }
 

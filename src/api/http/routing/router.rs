@@ -177,10 +177,11 @@ impl Router {
         self: Arc<Self>,
         request: Request<RequestBody>,
         client: Option<IpAddr>,
+        refusal: Cow<'static, str>,
     ) -> Response<ResponseBody> {
         let query = Query::parse(request.uri().query().unwrap_or_default()).unwrap_or_default();
         let (token, origin) = (rights::token(&query, request.headers()), Origin::Client(client));
-        let Err(error) = self.api.require_token(token).await else {
+        let Err(error) = self.api.require_token(token, &refusal).await else {
             return self.answer(request, origin).await;
         };
         let reply = self.refuse(&request, &origin, error);

@@ -1,6 +1,7 @@
 //! Serves the requests of one connection: HTTP/1.1, and on TLS connections also HTTP/2.
 
 use std::{
+    borrow::Cow,
     convert::Infallible,
     net::IpAddr,
     pin::{Pin, pin},
@@ -16,7 +17,7 @@ use futures_util::{
     future::{BoxFuture, Either},
 };
 use hyper::{
-    Request, Response, StatusCode, Uri,
+    HeaderMap, Request, Response, StatusCode, Uri,
     body::{Body as _, Incoming},
     header::{CONNECTION, EXPECT, HOST, HeaderValue},
     server::conn::http1,
@@ -40,7 +41,7 @@ use super::{
 use crate::http::{
     dns_query,
     request::Query,
-    routing::{Origin, Router},
+    routing::{Origin, Router, foreign},
     settings::Limits,
 };
 use lictor_io::{
@@ -212,13 +213,30 @@ impl Connection {
                     dns_query::answer(request, client, api.dns.clone(), api.settings.load_full()).boxed(),
                 )
             }
-            (Offer::ApiWithToken, from) => Either::Left(
-                router.clone().answer_with_token(request.map(RequestBody::Connected), from).boxed(),
-            ),
             (_, from) => {
-                Either::Right(router.answer(request.map(RequestBody::Connected), Origin::Client(from)))
+                let request = request.map(RequestBody::Connected);
+                match self.refusal_without_token(request.headers()) {
+                    Some(refusal) => {
+                        Either::Left(router.clone().answer_with_token(request, from, refusal).boxed())
+                    }
+                    None => Either::Right(router.answer(request, Origin::Client(from))),
+                }
             }
         }
+    }
+
+    /// Returns why a request needs a valid token, whatever its route is.
+    fn refusal_without_token(&self, headers: &HeaderMap) -> Option<Cow<'static, str>> {
+        let settings = self.router.api().settings.load();
+        let checks_host = match (self.offer, self.from) {
+            (Offer::ApiWithToken, _) => {
+                return Some("Permission denied: each request to this port needs a token".into());
+            }
+            (Offer::Api, Some(client)) => settings.checks_every_host || client.to_canonical().is_loopback(),
+            // A browser cannot open a Unix socket, and with TLS it verifies the name.
+            (Offer::Api, None) | (Offer::ApiAndDns, _) => false,
+        };
+        foreign::find(headers, &settings, checks_host).map(|foreign| foreign.to_string().into())
     }
 }
 
