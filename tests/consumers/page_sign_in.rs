@@ -8,7 +8,7 @@ use crate::{
     page::{assert_accessible, assert_no_errors, wait_for_element},
     page_access::click,
     page_lists::go,
-    support::{Agent, Backend, browser::Page, request, run, site::Site},
+    support::{Agent, Backend, browser::Page, request, run, site::Site, wait_for},
 };
 
 const WEB: (&str, &str) = ("web.hcl", r#"service { name = "web", port = 80 }"#);
@@ -184,4 +184,45 @@ fn page_of_another_site_cannot_write() {
         assert_eq!(page.run(&code), status, "{site}");
         assert_eq!(agent.get("/v1/query").as_array().unwrap().len(), queries, "{site}");
     }
+}
+
+#[test]
+fn signing_out_leaves_nothing_behind() {
+    let oak = Site::start("oak", &[]);
+    run(&mut oak.command(&["kv", "put", "password", "stored-value"])).success();
+    let Some(page) = Page::open(&link(&oak, &[])) else { return };
+    page.wait_for_text("token expires");
+    go(&page, "view=access");
+    click(&page, "", "Tokens");
+    click(&page, "", "New token");
+    page.run("await page.fill('dialog [name=services]', 'api'); await page.click('dialog button.primary')");
+    wait_for_element(&page, "#secret pre");
+    page.run(
+        "await page.evaluate(() => addEventListener('pageshow', (event) => {
+          sessionStorage.setItem('restored', `${event.persisted} ${document.body.innerText}`.trim());
+        }))",
+    );
+
+    // Another document shows a key, and has a draft. The user would refuse to leave it.
+    open_in(&page, &format!("http://{}:8500/ui/?key=password", oak.address));
+    let cached = page.run(
+        "await page.fill('#value', 'draft');
+        page.on('dialog', (dialog) => dialog.dismiss());
+        return await page.evaluate(async () => {
+          const urls = performance.getEntriesByType('resource').map(({ name }) => name);
+          const read = (url) => fetch(url, { cache: 'only-if-cached', mode: 'same-origin' }).then(() => true, () => false);
+          return [...new Set(await Promise.all(urls.filter((url) => url.includes('/v1/kv/')).map(read)))];
+        })",
+    );
+    assert_eq!(cached, json!([false]));
+    click(&page, "", "Sign out");
+    page.wait_for_text("With a link");
+
+    page.run("await page.evaluate(() => history.back())");
+    let restored = || {
+        let code = "return await page.evaluate(() => sessionStorage.getItem('restored')).catch(() => null)";
+        page.run(code).as_str().map(String::from)
+    };
+    assert_eq!(wait_for("the former document", restored, String::new), "true", "it has no text");
+    page.wait_for_text("With a link");
 }

@@ -14,6 +14,7 @@ const FLAGS = [
   "--disable-background-networking",
   "--disable-component-update",
   "--disable-sync",
+  "--enable-bfcache",
   "--no-proxy-server",
   "--host-resolver-rules=MAP evil.example 127.0.0.1, MAP wiki.internal 127.0.0.1",
 ];
@@ -67,7 +68,8 @@ async function newPage(browser) {
 
 async function main() {
   const paths = process.env.PATH.split(":").map((folder) => `${folder}/chromium-headless-shell`);
-  const browser = await chromium.launch({ executablePath: paths.find(existsSync), args: FLAGS });
+  const ignoreDefaultArgs = ["--disable-back-forward-cache"];
+  const browser = await chromium.launch({ executablePath: paths.find(existsSync), args: FLAGS, ignoreDefaultArgs });
   process.stdin.on("end", () => browser.close().finally(() => process.exit())).resume();
   const pages = new Map();
   const server = http.createServer(async (request, response) => {

@@ -75,8 +75,8 @@ async function request(path, options, token = sessionStorage.getItem(TOKEN)) {
     ...options,
     headers: token ? { "X-Consul-Token": token } : {},
     redirect: "manual",
-    // These responses may contain secrets, which must not reach the browser's cache on disk.
-    cache: path.startsWith("/v1/acl/") ? "no-store" : "default",
+    // The browser's cache is on disk, and would outlast the session.
+    cache: "no-store",
   });
   if (response.type === "opaqueredirect")
     throw failure("the request was redirected; a name must not contain // or /../", 301);

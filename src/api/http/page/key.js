@@ -5,6 +5,7 @@ import { pathOf, useData, usePlace, write } from "./api.js";
 import { Change, announce, useChange } from "./changes.js";
 import { Folders, folderOf, keyPath } from "./keys.js";
 import { Show, Title, count } from "./parts.js";
+import { DISCARD } from "./session.js";
 import { navigate } from "./url.js";
 import { bytesOf, fromBase64, valueOf } from "./value.js";
 
@@ -27,6 +28,7 @@ const HINTS = {
 /** Unsaved values by datacenter and key. They remain while other views are open. @type {Map<string, Version>} */
 const drafts = new Map();
 addEventListener("beforeunload", (event) => drafts.size > 0 && event.preventDefault());
+addEventListener(DISCARD, () => drafts.clear());
 
 /** @param {string} name @returns {[Version | undefined, (draft?: Version) => void]} */
 function useDraft(name) {
@@ -176,7 +178,7 @@ export function NewKey({ name: folder }) {
 /** @param {{ value: Value, isLocked: unknown, onChange: (value: Value) => void }} properties */
 const Field = ({ value: { text, encoding }, isLocked, onChange }) => html`
   <label for="value">Value <span class="note">${HINTS[encoding]}</span></label>
-  <textarea id="value" rows="14" spellcheck=${false} autocapitalize="off" readOnly=${Boolean(isLocked)} value=${text}
+  <textarea id="value" rows="14" autocomplete="off" spellcheck=${false} autocapitalize="off" readOnly=${Boolean(isLocked)} value=${text}
     onInput=${(/** @type {FieldEvent} */ event) => onChange({ text: event.target.value, encoding })} />
 `;
 

@@ -14,7 +14,7 @@ const EXAMPLE = 'service "web" { policy = "write" }\nnode_prefix "" { policy = "
 export const PolicyFields = ({ policy }) => html`
   <label>Name <input name="Name" required autocomplete="off" defaultValue=${policy?.Name ?? ""} /></label>
   <label>Description <input name="Description" autocomplete="off" defaultValue=${policy?.Description ?? ""} /></label>
-  <label>Rules <textarea name="Rules" rows="10" required=${!policy} spellcheck=${false} placeholder=${EXAMPLE}
+  <label>Rules <textarea name="Rules" rows="10" autocomplete="off" required=${!policy} spellcheck=${false} placeholder=${EXAMPLE}
     defaultValue=${policy?.Rules ?? ""} /></label>
   <label>Datacenters <input name="datacenters" autocomplete="off" placeholder="empty for all"
     defaultValue=${policy?.Datacenters?.join(", ") ?? ""} /></label>

@@ -1,6 +1,6 @@
 // The token of this tab: how it arrives in a link of `lictor ui`, whether one is needed, and why it has stopped working.
 
-import { useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
+import { render, useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
 import { hasToken, pathOf, readOnce, redeem, setToken, useData } from "./api.js";
 import { reasonOf, timeText } from "./parts.js";
 
@@ -8,6 +8,8 @@ import { reasonOf, timeText } from "./parts.js";
 const EXPIRY = "lictor-token-expiry";
 /** Key that is set if the user has chosen to continue without a token. */
 const ANONYMOUS = "lictor-anonymous";
+/** Event on which the modules forget the data that they hold outside of components. */
+export const DISCARD = "lictor-discard";
 /** Time between two loads of the token in use, in ms. */
 const OWN_PAUSE = 60_000;
 /** Largest error of the stored expiry, in ms. The header `Date` has only seconds. */
@@ -23,6 +25,16 @@ function takeCode() {
 }
 
 const firstCode = takeCode();
+
+// The browser may keep a document that the user has left, and show it again after the user has signed out in another one.
+addEventListener("pagehide", discard);
+addEventListener("pageshow", (event) => event.persisted && location.reload());
+
+/** Removes all data from this document. */
+function discard() {
+  render(null, document.body);
+  dispatchEvent(new Event(DISCARD));
+}
 
 /**
  * Returns the state of this tab, and the functions that change it. `prompt` is set while the page asks for a token, and
@@ -64,6 +76,7 @@ function linkFailure(error) {
 export function signOut() {
   setToken("");
   for (const key of [EXPIRY, ANONYMOUS]) sessionStorage.removeItem(key);
+  discard();
   location.reload();
 }
 
