@@ -82,7 +82,7 @@ fn static_program_needs_no_other_files() {
     let script = "mount --rbind /dev \"$1/dev\" && exec chroot \"$@\"";
 
     let first = Agent::start(&["-dev", "-dns-port=53"]);
-    let (address, name) = (fresh_address(), "seed.example");
+    let (address, name) = (fresh_address(), "seed.internal");
     fs::write(root.join("etc/resolv.conf"), format!("nameserver {}\n", first.address)).unwrap();
     fs::write(root.join("etc/hosts"), format!("{} {name}\n", first.address)).unwrap();
     let check = format!(
