@@ -1,4 +1,4 @@
-//! Finds the files of `lictor cert` that another user can change. Root must not obey them, because they name commands to
+//! Finds the files of `lictor cert` that another user can change. Root must not use them, because they name commands to
 //! run and roots to trust.
 
 use std::{
@@ -34,7 +34,7 @@ pub fn check_certificate(certificate: &Path) -> Result<(), Changeable> {
     if !certificate.parent().is_some_and(is_of_root) {
         return Ok(());
     }
-    // The depth includes the directory of each version.
+    // The two levels are the entries of the directory, and the files of each version in it.
     let found = changeable_below(certificate, 2);
     found.map_or(Ok(()), |path| Err(Changeable::Certificate { path, certificate: certificate.into() }))
 }
@@ -47,12 +47,13 @@ pub fn check_trust(record: &Path) -> Result<(), Changeable> {
     changeable_part(record).map_or(Ok(()), |part| Err(Changeable::Trust(part)))
 }
 
-/// Root refuses any other directory as a whole, so only its owner obeys the files in it.
+/// Returns whether only root can change a directory. Root never uses any other one, so its files need no check.
 fn is_of_root(directory: &Path) -> bool {
     check_directory(directory).is_ok()
 }
 
-/// A directory is checked before its entries, so that no other user can replace an entry after its check.
+/// Returns the first directory or JSON file that another user can change, down to `depth` levels below `path`. A directory
+/// is checked before its entries, so that no other user can replace an entry after its check.
 fn changeable_below(path: &Path, depth: usize) -> Option<PathBuf> {
     if let Some(part) = changeable_part(path) {
         return Some(part);

@@ -58,8 +58,8 @@ pub const ROTATION_WAIT: Duration = Duration::from_secs(110);
 const SPREAD_SECS: i64 = 60 * 60;
 
 impl Records {
-    /// Reads the records in a directory. A missing or damaged one is left out. One that another user can change is replaced
-    /// by that error, because root writes nothing there.
+    /// Reads the records in a directory. A missing or damaged one is left out. If another user can change one, the result
+    /// has that as its error, because `lictor cert` cannot safely write the error there.
     pub fn read(directory: &Path) -> Records {
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         let certificates =

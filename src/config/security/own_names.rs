@@ -4,7 +4,7 @@ use crate::{Config, settings::host_name};
 use lictor_api::http::OwnNames;
 use lictor_io::host;
 
-/// The hosts file is ignored if it is larger.
+/// Maximum size of `/etc/hosts`. The aliases in a larger file are ignored.
 const HOSTS_FILE_BYTES: u64 = 64 << 20;
 
 pub fn find(config: &Config) -> OwnNames {

@@ -27,7 +27,7 @@ pub enum Foreign {
 
 const REMEDY: &str = "If this is your own page or reverse proxy, name its URL in the agent's configuration: http_config { response_headers { Access-Control-Allow-Origin = \"URL\" } }";
 
-/// Domains below which no stranger can register a name.
+/// Top-level domains that do not exist in the public DNS, so that no public site has a name in them.
 const RESERVED_DOMAINS: [&str; 3] = ["localhost", "internal", "local"];
 
 /// Returns the header of a request that names another site. `Host` counts only with `checks_host`.

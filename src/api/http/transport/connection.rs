@@ -225,7 +225,7 @@ impl Connection {
         }
     }
 
-    /// Returns why a request needs a valid token, whatever its route is.
+    /// Returns the text with which a request is refused unless it has a valid token. `None` if only its route decides.
     fn refusal_without_token(&self, headers: &HeaderMap) -> Option<Cow<'static, str>> {
         let settings = self.router.api().settings.load();
         let checks_host = match (self.offer, self.from) {
