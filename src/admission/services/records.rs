@@ -62,16 +62,15 @@ impl Records {
     /// has that as its error, because `lictor cert` cannot safely write the error there.
     pub fn read(directory: &Path) -> Records {
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-        let certificates =
-            entries.filter(|entry| entry.path().join(RECORD_FILE).exists()).filter_map(|entry| {
-                let record = match check_certificate(&entry.path()) {
-                    Ok(()) => read_json(&entry.path().join(RECORD_FILE)).ok()??,
-                    Err(error) => {
-                        CertificateRecord { error: Some(error.to_string()), ..CertificateRecord::default() }
-                    }
-                };
-                Some((entry.file_name().into_string().ok()?, record))
-            });
+        let certificates = entries.filter(|entry| entry.path().is_dir()).filter_map(|entry| {
+            let record = match check_certificate(&entry.path()) {
+                Ok(()) => read_json(&entry.path().join(RECORD_FILE)).ok()??,
+                Err(error) => {
+                    CertificateRecord { error: Some(error.to_string()), ..CertificateRecord::default() }
+                }
+            };
+            Some((entry.file_name().into_string().ok()?, record))
+        });
         let trust_path = directory.join(TRUST_FILE);
         let trust = match check_trust(&trust_path) {
             Ok(()) => read_json(&trust_path).ok().flatten(),

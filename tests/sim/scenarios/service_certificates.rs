@@ -436,6 +436,10 @@ fn root_user_obeys_no_file_that_others_can_change() {
     assert_refused(ash.run(&issue), "-owner USER");
     oak.wait_for_problem(&[NOT_RENEWED, "-owner USER"]);
 
+    // The other user can delete the record, or make it unreadable for the agent.
+    fs::remove_file(files.0.join("api/state.json")).unwrap();
+    assert!(ash.run(&["cert", "list"]).success().contains("-owner USER"));
+
     fs::remove_dir_all(files.0.join("api")).unwrap();
     ash.run(&issue).success();
     oak.wait_for_status(Finished::is_success);
