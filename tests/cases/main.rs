@@ -15,7 +15,6 @@ mod foreign_pages;
 mod fuzz;
 mod http;
 mod leaks;
-mod missing_token;
 mod own_tokens;
 mod program_tokens;
 mod recursion;

@@ -462,7 +462,7 @@ fn tokens_in_the_configuration_are_used() {
     };
     let agent = Agent::start_with(&["-dev"], &[("acl.hcl", &file(""))]);
     wait_for_acls(&agent, ROOT);
-    assert_eq!((visible_nodes(&agent, ROOT), visible_nodes(&agent, "")), (1, 0));
+    assert_eq!((visible_nodes(&agent, ROOT), agent.request("GET", "/v1/catalog/nodes", "").0), (1, 403));
     let unknown = agent.request("GET", &format!("/v1/catalog/nodes?token={UNKNOWN}"), "");
     assert_eq!(unknown, (403, "ACL not found".into()));
     let (status, text) = agent.request("PUT", "/v1/acl/bootstrap", "");
@@ -531,7 +531,7 @@ fn bootstrap_creates_a_token_that_the_agent_can_save_and_use() {
     assert!(!data.join("acl-bootstrap-reset").exists(), "the file permits one bootstrap only");
     assert_eq!((visible_nodes(&agent, ROOT), visible_nodes(&agent, &other)), (1, 1));
 
-    assert_eq!(visible_nodes(&agent, ""), 0);
+    assert_eq!(agent.request("GET", "/v1/catalog/nodes", "").0, 403);
     let body = format!(r#"{{"Token":"{other}"}}"#);
     let path = format!("/v1/agent/token/default?token={ROOT}");
     assert_eq!(agent.request("PUT", &path, &body), (200, String::new()));

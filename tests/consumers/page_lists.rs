@@ -116,15 +116,13 @@ fn empty_lists_say_that_rights_are_missing() {
             assert!(!text.contains("There are no"), "{view}: {text}");
         }
     };
-    assert_reason(
-        "view=keys folder=app/ view=services view=nodes view=intentions",
-        "What needs a token is left out.",
-    );
+    assert_reason("view=services view=nodes", "What needs a token is left out.");
+    assert_reason("view=keys folder=app/ view=intentions", "This needs a token with the permission");
     assert_accessible(&page);
 
     // The page does not ask for a token if the anonymous one may read the node.
     send("PUT", "/v1/acl/token/00000000-0000-0000-0000-000000000002", json!({"Policies": policies}));
-    assert_reason("view=keys view=intentions view=services", "Without a token, permissions may be missing.");
+    assert_reason("view=services", "Without a token, permissions may be missing.");
 
     page.run(&format!(
         "await page.click('header >> text=Sign in'); await page.fill('#token', '{LIMITED}');

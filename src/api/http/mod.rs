@@ -15,7 +15,6 @@
 //! `page` is the web page, and `dns_query` is DNS over HTTPS. The tests in `reference` keep the manual equal to the routes.
 
 pub(crate) mod agent;
-mod anonymous_lists;
 mod audit;
 mod backup_status;
 pub(crate) mod containers;

@@ -50,8 +50,7 @@ pub async fn export(client: Client, Export { prefix }: Export) -> Outcome {
     let prefix = prefix.strip_prefix('/').unwrap_or(prefix);
     let (entries, _) =
         read(&client, Request::get(path(prefix)).with("recurse", "")).await.context(QUERY_ERROR)?;
-    // Without a token, the agent does not say whether it has hidden keys.
-    if entries.is_empty() && client.visibility() != Visibility::Complete {
+    if entries.is_empty() && client.visibility() == Visibility::Filtered {
         return Err(Failure::new(
             "Error exporting: found no key that the token may read; pass a token with key:read by -token-file",
         ));

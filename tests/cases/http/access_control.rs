@@ -256,7 +256,7 @@ async fn unknown_tokens_are_rejected_before_the_bootstrap() {
     let unknown = ask(api.addr, "GET", "/v1/catalog/nodes?token=x", "", "").await;
     let text = "ACL system must be bootstrapped before making any requests that require authorization: ACL not found";
     assert_eq!((unknown.status, unknown.text()), (403, text));
-    assert_eq!(ask(api.addr, "GET", "/v1/catalog/nodes", "", "").await.text(), "[]");
+    assert_eq!(ask(api.addr, "GET", "/v1/catalog/overview", "", "").await.status, 200);
     api.stop().await;
 }
 
@@ -319,23 +319,6 @@ async fn readable_keys_end_the_wait_for_an_empty_prefix() {
     ask(addr, "PUT", "/v1/kv/open/empty/a", &root, "4").await;
     assert_eq!(response_of(pending).await.status, 200);
     secured.api.stop().await;
-}
-
-/// Consul's Go test server waits until the list of nodes has at least the index 2.
-#[tokio::test]
-async fn hidden_list_has_the_constant_index_2() {
-    let secured = Secured::start(DefaultPolicy::Deny).await;
-    let (addr, root) = (secured.api.addr, format!("X-Consul-Token: {}\r\n", secured.secret("root")));
-    assert_eq!(index(&ask(addr, "GET", "/v1/catalog/nodes", "", "").await), 2);
-    ask(addr, "PUT", "/v1/catalog/register", &root, r#"{"Node":"oak","Address":"10.0.0.1"}"#).await;
-    assert!(index(&ask(addr, "GET", "/v1/catalog/nodes", &root, "").await) > 2);
-    assert_eq!(index(&ask(addr, "GET", "/v1/catalog/nodes", "", "").await), 2);
-    ask(addr, "PUT", "/v1/catalog/register", &root, r#"{"Node":"elm","Address":"10.0.0.2"}"#).await;
-    let pending = wait_for_with(&secured.api, "/v1/catalog/nodes", 2, "").await;
-    // An index below that of the hidden nodes waits, too.
-    let guessed = wait_for_with(&secured.api, "/v1/catalog/nodes", 3, "").await;
-    secured.api.stop().await;
-    assert_eq!([index(&response_of(pending).await), index(&response_of(guessed).await)], [2, 2]);
 }
 
 /// Rights are checked again after a wait, so a caller that has lost them receives no new data.

@@ -249,7 +249,7 @@ async fn stale_reads_without_a_server_contain_what_the_caller_may_read() {
     let answer = services(&reader).await;
     assert_eq!((answer.status, answer.text()), (200, r#"{"web":[]}"#), "{answer:?}");
     let answer = services(UNKNOWN).await;
-    assert_eq!((answer.status, answer.text()), (200, "{}"), "the default policy applies: {answer:?}");
+    assert_eq!((answer.status, answer.text()), (500, "No known Consul servers"), "the list is not empty");
 }
 
 /// The replica may lack the requested objects, so it cannot say when they change.

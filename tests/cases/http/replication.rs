@@ -94,7 +94,7 @@ async fn missing_rights_of_the_replication_token_are_reported() {
     // Before the first replication, only requests without a token succeed.
     let answer = sites.send("south", unknown, "GET", "/v1/catalog/nodes", "").await;
     assert_eq!(answer, (403, "ACL not found".into()));
-    assert_eq!(sites.send("south", "", "GET", "/v1/kv/?keys", "").await, (200, "[]".into()));
+    assert_eq!(sites.send("south", "", "GET", "/v1/config/proxy-defaults", "").await, (200, "[]".into()));
     sites.south_reports("No path to datacenter").await;
     sites.connect("");
     sites.south_reports("acl.tokens.replication is not set: Permission denied").await;

@@ -39,7 +39,7 @@ assert client.agent.service.register("db", port=5432)
 assert is_denied(lambda: client.agent.service.register("pay", port=443))
 assert is_denied(lambda: client.kv.put("a", "b"))
 assert [node["ServicePort"] for node in client.catalog.service("web")[1]] == [80]
-assert anonymous.catalog.service("web")[1] == []
+assert is_denied(lambda: anonymous.catalog.service("web"))
 
 # Changes of policies and tokens have an effect at once.
 root.acl.policy.update(policy["ID"], "web", rules={"key_prefix": {"": {"policy": "write"}}})

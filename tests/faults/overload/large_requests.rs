@@ -37,8 +37,8 @@ fn costly_patterns_are_rejected_after_the_rights_are_checked() {
     let pattern = format!("(?i){}", r"[\s\S]".repeat(200));
     let encoded: String = pattern.bytes().map(|byte| format!("%{byte:02x}")).collect();
     let filter = format!("/v1/catalog/nodes?filter=Node+matches+%60{encoded}%60");
-    assert_response(agent.request("GET", &filter, ""), 500, costly);
-    assert_response(agent.request("GET", "/v1/catalog/nodes?filter=Node+matches+test", ""), 200, "[]");
+    assert_response(agent.request("GET", &filter, ""), 403, "node:read");
+    assert_response(send(&agent, "GET", &filter, ""), 500, costly);
     assert_response(send(&agent, "GET", "/v1/catalog/nodes?filter=Node+matches+test", ""), 200, "test-1");
     let event = format!("/v1/event/fire/e?node={}", &encoded[..3 * (4 + 6 * 20)]);
     assert_response(send(&agent, "PUT", &event, ""), 500, costly);

@@ -44,6 +44,7 @@ mod membership;
 mod mesh_secondary;
 mod mesh_state;
 mod metrics;
+mod missing_token;
 mod named_ports;
 mod names_in_use;
 mod near;
@@ -137,6 +138,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     mesh_secondary::SCENARIOS,
     mesh_state::SCENARIOS,
     metrics::SCENARIOS,
+    missing_token::SCENARIOS,
     named_ports::SCENARIOS,
     older_primary::SCENARIOS,
     only_server::SCENARIOS,

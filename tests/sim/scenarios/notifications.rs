@@ -103,6 +103,7 @@ fn watch_of_the_catalog_reads_with_the_current_token_of_the_host() {
 fn watch_warns_when_its_result_is_denied_or_filtered() {
     let oak = Site::joined("oak", &[]);
     let token = oak.token_with(r#"service "db" { policy = "read" } node_prefix "" { policy = "read" }"#);
+    super::missing_token::grant(&oak, r#"key "a/b" { policy = "read" }"#);
     let webhook = Webhook::start();
     for (keys, warning) in [
         (r#"type = "key", key = "a""#.to_string(), "access control denies a watch"),

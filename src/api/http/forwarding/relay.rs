@@ -22,7 +22,7 @@ use crate::http::{
     agent::Pending,
     request::{Api, Call, Stream, new_call::call_again},
     response::{HttpError, Outcome, Reply},
-    routing::{Route, anonymous, rights},
+    routing::{Route, rights},
 };
 use lictor_catalog::Text;
 use lictor_cluster::{
@@ -101,8 +101,7 @@ pub fn handle(
             None => Role::Server { may_answer: &may_answer },
         },
     };
-    let counted = anonymous::count(route, &call, is_blocking);
-    let work = match plan(route, facts) {
+    match plan(route, facts) {
         Plan::Here => rights::answer(route, call),
         Plan::Reject(error) => Box::pin(ready(Err(error))),
         Plan::Relay(way, rules) => {
@@ -110,10 +109,6 @@ pub fn handle(
             let wait = Wait { start: Instant::now(), time: wait, is_shortened: false };
             Relay { api, route, request, body, rules, wait, is_in_replica }.start(way, call)
         }
-    };
-    match counted {
-        Some(counted) => counted.follow(work),
-        None => work,
     }
 }
 

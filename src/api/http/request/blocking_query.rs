@@ -187,9 +187,6 @@ const READY_INDEX: u64 = 2;
 
 impl BlockingQuery {
     async fn respond(&mut self, answer: Answer<'_>) -> Outcome {
-        if self.options.index >= READY_INDEX && self.is_list_hidden() {
-            self.options.index = self.scope.index(&self.catalog()).max(READY_INDEX);
-        }
         let known = self.known_digest(answer);
         let mut deadline = None;
         let (view, reply) = loop {
@@ -223,10 +220,7 @@ impl BlockingQuery {
             self.options.index = index;
         };
         let contact = self.api.cluster.contact();
-        let index = match self.is_list_hidden() {
-            true => view.unfiltered().index().clamp(1, READY_INDEX),
-            false => self.scope.index(view.unfiltered()),
-        };
+        let index = self.scope.index(view.unfiltered());
         let mut reply = reply
             .with_header((const { HeaderName::from_static("x-consul-index") }, index.into()))
             .with_contact(contact)
@@ -241,13 +235,6 @@ impl BlockingQuery {
             false if is_from_copy => reply.with_number("age", contact.age.as_secs()),
             false => reply,
         })
-    }
-
-    /// Returns whether this is a list of which an anonymous caller may read nothing. Its index is then constant, so
-    /// that it does not show the changes of hidden objects.
-    fn is_list_hidden(&self) -> bool {
-        matches!(self.scope, Scope::Nodes | Scope::Services { .. } | Scope::State(_))
-            && self.rights.authorization.as_ref().is_some_and(|it| it.is_anonymous() && it.reads_no_records())
     }
 
     /// Returns the wait of a blocking query for a key prefix in which the caller sees neither keys nor deletions.

@@ -17,7 +17,6 @@ use crate::{
     audit::AuditLog,
     http::{
         agent::Agent,
-        anonymous_lists::AnonymousLists,
         forwarding::shared_reads::SharedReads,
         response::{HttpError, Json},
         settings::Settings,
@@ -58,7 +57,6 @@ pub struct Api {
     /// `None` unless this agent was invited.
     pub(crate) sidecar_key: Option<SidecarKey>,
     pub(crate) sign_in_codes: Mutex<SignInCodes>,
-    pub(crate) anonymous_lists: Mutex<AnonymousLists>,
     /// When this is cancelled, blocking queries respond at once.
     pub stop: CancellationToken,
 }
@@ -87,7 +85,6 @@ impl Api {
             audit: Arc::default(),
             sidecar_key: None,
             sign_in_codes: Mutex::default(),
-            anonymous_lists: Mutex::default(),
             stop,
         }
     }

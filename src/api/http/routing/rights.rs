@@ -9,7 +9,10 @@ use hyper::{
     header::{AUTHORIZATION, HeaderValue},
 };
 
-use super::{Requirement, Route};
+use super::{
+    Requirement, Route,
+    anonymous::{self, List},
+};
 use crate::http::{
     agent::Pending,
     forwarding::datacenter::waiting_warning,
@@ -53,7 +56,7 @@ impl Api {
             false => self.authorize(&Caller { token, ..Caller::default() }).await?,
         };
         let text = match authorization {
-            Some(it) if it.is_unchecked() => "Permission denied: no server can check this token now",
+            Some(it) if it.is_unchecked() => anonymous::NO_SERVER,
             Some(it) if !it.is_anonymous() => return Ok(()),
             _ => refusal,
         };
@@ -108,10 +111,21 @@ fn answer_with(
     if let Err(error) = call.meet(requirement) {
         return Box::pin(ready(Err(error)));
     }
+    let list = if anonymous::lacks_token(&authorization) { List::of(route, &call) } else { None };
+    if let Some(Err(error)) = list.as_ref().map(|list| list.check(&authorization)) {
+        return Box::pin(ready(Err(error)));
+    }
+    let may_lose_rights = authorization.is_anonymous() && call.query.is_blocking();
+    let waiting = if may_lose_rights { list.map(|list| Box::new((list, call.api.clone()))) } else { None };
     let warning = waiting_warning(route, &call);
     let outcome = route.call_handler(call);
     Box::pin(async move {
         let mut reply = outcome.await?;
+        if let Some((list, api)) = waiting.as_deref()
+            && authorization.is_filtered()
+        {
+            Box::pin(list.check_again(api)).await?;
+        }
         if let Some(warning) = warning {
             reply = reply.with_warning(&warning);
         }

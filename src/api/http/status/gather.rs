@@ -169,12 +169,19 @@ async fn read_present<S: Source>(source: &S) -> Result<Facts, S::Error> {
     {
         server_problems.extend(not_known("the names in use", &error.to_string()));
     }
+    let pool = match members {
+        // The verdict says that a caller without a token may read no node.
+        Err(error) if S::status(&error) == StatusCode::FORBIDDEN => {
+            Ok(Pool { members: Vec::new(), is_filtered: true })
+        }
+        members => members.map(|Fetched { value, is_filtered }| Pool { members: value, is_filtered }),
+    };
     Ok(Facts {
         overview: overview?.value,
         folded: folded?.value.services,
         history: Vec::new(),
         name_outages: names.map(|names| names.value).unwrap_or_default(),
-        pool: members.map(|Fetched { value, is_filtered }| Pool { members: value, is_filtered })?,
+        pool: pool?,
         wan_members: wan_members.unwrap_or_default(),
         leader,
         voters,

@@ -43,7 +43,7 @@ fn verdict_about_lictor_leaves_out_only_the_checks_of_users() {
     for (code, expected) in [
         (Code::TooFewHealthy, [Failing, Healthy]),
         (Code::ReloadFailed, [Failing, Failing]),
-        (Code::TokenMissing, [Healthy, Healthy]),
+        (Code::ReplicaNearLimit, [Healthy, Healthy]),
         (Code::Unknown, [Unknown, Unknown]),
     ] {
         let status = judge(|facts| facts.server_problems.push(Problem::new(code, "")));

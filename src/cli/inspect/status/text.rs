@@ -234,7 +234,7 @@ mod tests {
             servers: [("ash", true), ("elm", false), ("oak", false)].map(server).into(),
             reporting_nodes: vec!["fir".into()],
             problems: vec![
-                Problem::new(Code::TokenMissing, "no token"),
+                Problem::new(Code::CheckNotRun, "no agent"),
                 Problem { node: "ash".into(), ..Problem::new(Code::ServerDiskFull, "is\nfull") },
                 Problem::new(Code::ReloadFailed, "wrong key"),
             ],
@@ -252,7 +252,7 @@ disk_full      ash   is full
 reload_failed  -     wrong key
 
 Note           Node  Description
-token_missing  -     no token
+check_not_run  -     no agent
 
 Datacenter  dc1
 Version     lictor 1.2.3 on this agent

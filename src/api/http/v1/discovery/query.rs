@@ -9,7 +9,12 @@ use super::failover::{self, NotFound};
 use crate::http::{
     request::{Call, Scope},
     response::{Body, HttpError, Json, Outcome, Reply, encode},
-    routing::{Enterprise, Requirement::Objects, Route},
+    routing::{
+        Enterprise,
+        Requirement::Objects,
+        Route,
+        anonymous::{List, lacks_token},
+    },
 };
 use lictor_catalog::{
     Authorization, Caller, Command, Failover, FailoverTarget, Map, Query, QueryNotFound, QueryWrite, Refusal,
@@ -436,6 +441,12 @@ async fn execute(call: &Call, name: &str) -> Outcome {
     let near = call.query.get("near").filter(|near| near.starts_with('_') || catalog.may_measure_from(near));
     let near = near.unwrap_or_default();
     let source = Source { caller: call.caller.clone(), near };
+    let uses_callers_rights = query.token.is_empty() && call.failover.is_none();
+    if let Some(rights) =
+        call.authorization.as_ref().filter(|rights| uses_callers_rights && lacks_token(rights))
+    {
+        List::Instances(query.service.service.to_string()).check(rights)?;
+    }
     let view = match &call.authorization {
         // A query with a token gives the rights of this token to everyone.
         Some(_) if !query.token.is_empty() => {

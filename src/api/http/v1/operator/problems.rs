@@ -4,7 +4,7 @@
 use crate::http::{
     request::Call,
     response::{HttpError, Outcome, Reply},
-    routing::{AnsweredBy, Enterprise, Requirement::Objects, Route, anonymous},
+    routing::{AnsweredBy, Enterprise, Requirement::Objects, Route},
     status,
 };
 use lictor_catalog::{
@@ -27,10 +27,9 @@ pub const DATACENTER_ROUTE: Route =
         .answered_by(AnsweredBy::Leader);
 
 async fn of_agent(call: Call) -> Outcome {
-    let notes = anonymous::notes(&call).await;
     let scarce = too_few_healthy(&call).await;
     let unloaded = Vec::from_iter(unloaded_files(&call).await);
-    list(&call, [problems::own(&call.api.cluster), notes, scarce, unloaded].concat())
+    list(&call, [problems::own(&call.api.cluster), scarce, unloaded].concat())
 }
 
 /// Returns the note about configuration files that need a reload, if the caller may read the settings of this agent.
