@@ -12,4 +12,5 @@ EXPOSE 8300 8301 8301/udp 8302 8302/udp 8500 8600 8600/udp
 # Fails if the agent does not respond on its HTTP port. CONSUL_HTTP_ADDR can set another address.
 HEALTHCHECK --start-period=10s CMD ["/lictor", "info"]
 ENTRYPOINT ["/lictor"]
-CMD ["agent", "-dev", "-client=0.0.0.0"]
+# This agent listens only on the loopback interface of the container.
+CMD ["agent", "-dev"]

@@ -11,6 +11,8 @@ datacenter = "dc1"
 data_dir = "/var/lib/lictor"
 # Address at which other agents reach this one. Change it before you add client agents.
 bind_addr = "127.0.0.1"
+# With any other address, the agent starts only if it is secured, or if you trust every host in its network:
+# insecure = true
 
 # DNS servers for all other names, such as ["10.0.0.53"].
 recursors = []

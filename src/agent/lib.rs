@@ -261,7 +261,7 @@ impl Agent {
         shared.stay_present(&mut tasks, &stop);
         spawn_until(&mut tasks, &stop, host::standing::follow(shared.clone()));
         let joins = Joins { lan: pool.joining.addresses.clone(), wan: wan_pool.joining.addresses.clone() };
-        shared.run_pools((pool, pool_task), (wan_pool, wan_task), &agent_tls, &mut tasks, &stop);
+        shared.run_pools((pool, pool_task), (wan_pool, wan_task), &mut tasks, &stop);
         if is_full {
             shared.watch_pools(&mut tasks, &stop);
         }

@@ -2,7 +2,7 @@
 
 use std::{mem::take, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use super::{gossip::membership::Membership, host::interfaces};
+use super::gossip::membership::Membership;
 use lictor_admission::Seed;
 use lictor_api::grpc::GrpcServer;
 use lictor_cluster::{
@@ -46,9 +46,6 @@ pub fn secure_rpc(
         let is_reachable = |it: &&SocketAddr| it.ip().is_unspecified() || it.ip() == identity.advertise;
         let port = settings.https_addrs.iter().find(is_reachable).map(SocketAddr::port);
         settings.pool.server_tags.extend(port.map(|port| ("https_port".into(), port.to_string().into())));
-    }
-    if identity.server && agent_tls.accepts_plain() {
-        warn_of_plain_rpc((settings.rpc.local_address, identity.server_port).into(), settings.acls.is_some());
     }
     agent_tls
 }
@@ -117,26 +114,4 @@ pub async fn configure_cluster(cluster: &Cluster, settings: &mut Settings, data_
     }
     let token_file = data_dir.filter(|_| settings.saves_tokens).map(|folder| folder.join(SAVED_TOKENS_FILE));
     cluster.tokens().open(take(tokens), token_file).await;
-}
-
-/// Warns if other hosts can use the RPC port of this server without TLS. `acls` says whether access control is enabled.
-fn warn_of_plain_rpc(listener: SocketAddr, acls: bool) {
-    let port = listener.port();
-    let advice = "set tls { internal_rpc { verify_incoming = true } }, or protect the port with a firewall";
-    if acls {
-        tracing::warn!(
-            port,
-            "this server accepts requests of other agents without TLS: every host that reaches this port can take part in Raft, and read and change everything in spite of access control; {advice}"
-        );
-    } else if let Some(address) = interfaces::public_address(listener.ip()) {
-        tracing::warn!(
-            port,
-            "this server accepts requests without TLS at the public address {address}: every host that reaches this port can change the catalog; {advice}"
-        );
-    } else if !listener.ip().is_loopback() {
-        tracing::warn!(
-            port,
-            "this server accepts other hosts without TLS: every host that reaches this port can change the catalog; {advice}"
-        );
-    }
 }

@@ -77,7 +77,6 @@ impl Shared {
         &self,
         (pool, task): (PoolSettings, JoinHandle<EndReason>),
         (wan_pool, wan_task): (PoolSettings, Option<JoinHandle<EndReason>>),
-        tls: &rpc::AgentTls,
         tasks: &mut JoinSet<()>,
         stop: &CancellationToken,
     ) {
@@ -86,8 +85,8 @@ impl Shared {
         let gossip = membership::run_gossip(lan, cluster.clone(), local, http, pool, task, stop.clone());
         tasks.spawn_boxed(gossip);
         if let (Some(wan), Some(task)) = (self.wan.clone(), wan_task) {
-            let (tls, failed) = (tls.clone(), membership.join_failed.clone());
-            tasks.spawn_boxed(wan::run(wan, cluster.clone(), wan_pool, tls, failed, task, stop.clone()));
+            let failed = membership.join_failed.clone();
+            tasks.spawn_boxed(wan::run(wan, cluster.clone(), wan_pool, failed, task, stop.clone()));
         }
     }
 

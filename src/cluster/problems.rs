@@ -124,15 +124,6 @@ pub fn own(cluster: &Cluster) -> Vec<Problem> {
             format!("these settings do not secure this agent, because of -ignore-security-key: {ignored}");
         problems.push(Problem::with_text(Code::SecurityKeysIgnored, node, text));
     }
-    let connector = cluster.rpc.connector();
-    if cluster.identity.server
-        && !connector.local_address.is_loopback()
-        && connector.tls.as_ref().is_some_and(|tls| tls.accepts_plain())
-    {
-        let port = cluster.identity.server_port;
-        let text = format!("port {port} accepts other hosts without TLS, so they can change the catalog");
-        problems.push(Problem::with_summary(Code::RpcWithoutTls, node, text));
-    }
     problems.extend(datacenters::problems::of_leader(cluster, || shared_and_reported(cluster)));
     problems.extend(own_lag(cluster));
     problems.extend(lags_of_other_datacenters(cluster));

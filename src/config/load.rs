@@ -159,7 +159,8 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     check_bootstrap(config, &mut top, flags);
     warn_of_read_replica(config, &mut top);
     // Files that contain only definitions are used together with other files.
-    if !(flags.validate && merged.is_empty()) {
+    let is_of_agent = !(flags.validate && merged.is_empty());
+    if is_of_agent {
         check_data_dir(config, &top, flags);
     }
     check_alt_domain(config, &top);
@@ -214,6 +215,10 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     }
     grpc::restrict_default(&mut config.agent);
     grpc::check_certificate(&mut config.agent, merged, diagnostics);
+    // Invalid settings of TLS count as missing, which would list ports that are meant to be secure.
+    if is_of_agent && diagnostics.error_count() == 0 {
+        check_protection(config, &top, flags);
+    }
     let internal_rpc = &config.agent.reloadable.tls.internal_rpc;
     if config.server && !config.may_bootstrap && internal_rpc.verify_incoming && !internal_rpc.verify_outgoing
     {
@@ -377,13 +382,26 @@ fn warn_of_even_number(expect: u64, top: &Fields) {
     top.warn("bootstrap_expect", text);
 }
 
+/// Refuses an agent that strangers can use. Files without `data_dir` get only a warning, because flags must complete them.
+fn check_protection(config: &mut Config, top: &Fields, flags: &Flags) {
+    // With `own_address`, the files of `lictor init` or of an invitation will follow.
+    let checked = if flags.own_address.is_some() { Ok(()) } else { config.keep_strangers_out() };
+    if flags.validate && config.data_dir.is_none() {
+        let mut text =
+            "data_dir is not set: start the agent with -data-dir=DIRECTORY, or with -dev".to_string();
+        if checked.is_err() {
+            text +=
+                "; with -data-dir, it also needs protection from other hosts, or the line insecure = true";
+        }
+        top.warn("data_dir", text);
+    } else if let Err(open) = checked {
+        top.diagnostics.error(SourceLocation::default(), open.to_string());
+    }
+}
+
 fn check_data_dir(config: &Config, top: &Fields, flags: &Flags) {
     match &config.data_dir {
-        None if flags.validate => {
-            let text = "data_dir is not set: start the agent with -data-dir=DIRECTORY, or with -dev";
-            top.warn("data_dir", text);
-        }
-        None if !flags.dev => {
+        None if !flags.dev && !flags.validate => {
             let advice = "set it with -data-dir=DIRECTORY, or use -dev to keep all state in memory";
             top.error("data_dir", format!("data_dir cannot be empty; {advice}"));
         }

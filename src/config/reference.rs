@@ -219,6 +219,7 @@ fn try_load(context: &str, text: &str) -> Result<Config, String> {
     let sources = ["log_json = false", context, text].into_iter().filter(|text| !text.is_empty());
     let mut flags = parse_flags(&sources.map(|text| format!("-hcl={text}")).collect::<Vec<_>>()).unwrap();
     flags.validate = true;
+    flags.insecure = !context.contains("insecure");
     let config = load(&flags).map_err(|errors| errors.to_string())?;
     Ok(Config { warnings: Vec::new(), ..config })
 }

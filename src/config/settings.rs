@@ -135,6 +135,8 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         containers: None,
         encryption: encryption::read(&mut top, data_dir.as_deref(), dev),
     };
+    let is_insecure = top.bool("insecure").unwrap_or(false);
+    agent.reloadable.http.trusts_network = is_insecure || flags.insecure || dev;
     agent.reloadable.dns.wan_addresses = agent.reloadable.http.wan_addresses;
     read_client_addresses(&mut top, &ports, https.map(|it| it.ip()), &mut agent);
     read_limits(&mut top, &mut agent);

@@ -273,6 +273,9 @@ pub struct HttpRequest {
     /// Identifies the request in audit logs. `None` if no agent on its way has had one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<RequestId>,
+    /// Whether the client may be a stranger, so that only a server with the default policy `deny` may answer.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_deny: bool,
 }
 
 /// A prepared query for which no instance was found in its own datacenter.

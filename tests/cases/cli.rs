@@ -104,7 +104,7 @@ fn validate_accepts_the_examples() {
     for (path, expected) in [
         (
             "one-agent",
-            "Warning: data_dir is not set: start the agent with -data-dir=DIRECTORY, or with -dev\n",
+            "Warning: data_dir is not set: start the agent with -data-dir=DIRECTORY, or with -dev; with -data-dir, it also needs protection",
         ),
         ("one-agent/web.hcl", ""),
         ("one-agent/api.json", ""),

@@ -157,7 +157,9 @@ fn outcome(case: &str) -> String {
         Ok(config) => {
             let plain: Vec<String> = words
                 .iter()
-                .filter(|word| *word == "-dev" || word.starts_with("-data-dir"))
+                .filter(|word| {
+                    ["-dev", "-insecure"].contains(&word.as_str()) || word.starts_with("-data-dir")
+                })
                 .cloned()
                 .chain(["-bind=127.0.0.1".into()])
                 .collect();

@@ -482,7 +482,6 @@ fn tokens_in_the_configuration_are_used() {
     assert_eq!(agent.request("PUT", &reload, ""), (200, String::new()));
     assert_eq!(visible_nodes(&agent, ""), 1, "requests without a token use the default one");
     let log = agent.log();
-    assert!(log.contains("can take part in Raft"), "the agent warns about its RPC port: {log}");
     assert!([ROOT, RECOVERY].iter().all(|secret| !log.contains(secret) && !own.to_string().contains(secret)));
 }
 

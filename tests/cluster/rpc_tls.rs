@@ -168,7 +168,6 @@ fn servers_of_several_datacenters_use_tls() {
         wait_for("a response of another datacenter", is_answered, || {
             format!("{:?}\n{}", services(), agent.log())
         });
-        assert!(!agent.log().contains("without requiring TLS"), "{}", agent.log());
     }
 }
 

@@ -113,7 +113,7 @@ fn static_program_contains_no_lookups_of_the_c_library() {
     }
 }
 
-/// The package is installed, purged and installed again in a mount namespace, in which the changed directories are overlays.
+/// The package is installed, purged, installed again and upgraded in a mount namespace, in which the changed directories are overlays.
 #[test]
 fn installed_package_answers_queries() {
     let overlays = "set -e\nmount -t tmpfs none /run\nfor folder in etc usr var; do\n\
@@ -122,6 +122,8 @@ fn installed_package_answers_queries() {
     let script = format!(
         "{overlays}install() {{ dpkg --force-unsafe-io --no-triggers -i \"$1\"; }}\n\
          install \"$1\"\ndpkg --no-triggers --purge lictor\n! [ -e /etc/lictor.d ]\ninstall \"$1\"\n\
+         install \"$1\" | grep insecure && exit 1\necho 'bind_addr = \"10.0.0.1\"' >/etc/lictor.d/open.hcl\n\
+         install \"$1\" | grep 'tee /etc/lictor.d/insecure.hcl' >/dev/null\nrm /etc/lictor.d/open.hcl\n\
          ls /usr/share/lictor/alerts.yml /usr/share/lictor/dashboard.json >/dev/null\n\
          lictor validate /etc/lictor.d\nman -l /usr/share/man/man1/lictor-agent.1.gz >/dev/null || [ $? = 127 ]\n\
          sed -i \"s/127.0.0.1/$2/\" /etc/lictor.d/lictor.hcl\n\
@@ -202,6 +204,11 @@ fn container_image_contains_a_working_agent() {
     let image: serde_json::Value = serde_json::from_str(&image).unwrap();
     assert_eq!(image["Docker"]["architecture"], ARCHITECTURE);
     assert_eq!(image["Docker"]["config"]["Healthcheck"]["Test"][2], "info");
+    assert_eq!(
+        image["Docker"]["config"]["Cmd"],
+        serde_json::json!(["agent", "-dev"]),
+        "it stays on loopback"
+    );
 }
 
 #[test]

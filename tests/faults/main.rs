@@ -24,6 +24,7 @@ mod overload;
 mod patroni;
 mod released;
 mod shared_reads;
+mod strangers;
 mod two_datacenters;
 
 use lictor_test_support as support;

@@ -10,7 +10,6 @@ use std::{
 
 use crate::network::Network;
 use crate::support::{
-    Folder, Process,
     host::{
         Host, NAMES, addresses, check_failover, create_datacenter, lead_where_requests_arrive, leader,
         time_until,
@@ -185,22 +184,4 @@ fn check_disconnected_leader(network: &Hosts) {
     });
     println!("the disconnected server was up to date {time:.1?} after its return");
     lost.wait_for_voters(&NAMES);
-}
-
-#[test]
-fn open_port_is_a_note_in_the_status() {
-    Hosts::run(|Hosts(network)| {
-        let folder = Folder::new();
-        let lictor = || network.command(1, Path::new(lictor_path()));
-        let mut command = lictor();
-        command
-            .args(["agent", "-server", "-bootstrap", "-node=oak", &folder.data_flag()])
-            .stdout(Stdio::piped());
-        let agent = Process::start(&mut command);
-        let status = || run(lictor().arg("status"));
-        let is_green = || Some(status()).filter(|status| status.is_success());
-        let status = wait_for("a green status", is_green, || status().text());
-        assert!(status.stdout.contains("port 8300 accepts other hosts without TLS"), "{status:?}");
-        agent.wait_for_log("accepts other hosts without TLS");
-    });
 }

@@ -83,6 +83,8 @@ impl Host {
         };
         command.envs(self.environment.iter().cloned());
         let mut own = vec![format!("-node={}", self.name), self.data.data_flag()];
+        // The test relies on the default token, even beyond loopback.
+        own.extend((!self.address.is_loopback()).then(|| "-insecure".into()));
         own.extend(join.iter().map(|address| format!("-retry-join={address}")));
         let arguments: Vec<&str> = own.iter().map(String::as_str).chain(arguments.iter().copied()).collect();
         let security = if self.is_secured { self.security(&arguments) } else { String::new() };

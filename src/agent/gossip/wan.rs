@@ -132,7 +132,6 @@ pub async fn run(
     wan: Arc<Wan>,
     cluster: Arc<Cluster>,
     settings: PoolSettings,
-    agent_tls: rpc::AgentTls,
     join_failed: CancellationToken,
     task: JoinHandle<EndReason>,
     stop: CancellationToken,
@@ -164,7 +163,7 @@ pub async fn run(
                 &settings,
                 cluster.supervisor().job(Code::WanServerNotAdded)
             ),
-            wan.follow_datacenters(server.datacenters(), server.raft(), &agent_tls),
+            wan.follow_datacenters(server.datacenters(), server.raft()),
             membership::log_changes(&wan.pool, &wan.name, &wan.counters, None, || {}),
         );
         // After this server has left the pool, the agent continues until `stop`.
@@ -313,25 +312,15 @@ impl Wan {
     }
 
     /// Publishes the servers of the other datacenters, and how far away they are. Removed datacenters are left out.
-    async fn follow_datacenters(&self, datacenters: &Datacenters, raft: &Raft, agent_tls: &rpc::AgentTls) {
+    async fn follow_datacenters(&self, datacenters: &Datacenters, raft: &Raft) {
         let mut members = self.pool.members();
         let mut tokens = Watcher::new(raft, vec![Table::AclTokens.topic()]);
-        let mut is_connected = false;
         loop {
             let known = members.borrow_and_update().clone();
             let coordinates = self.pool.all_coordinates().await.into_iter().collect();
             let mut servers = other_servers(&known, &coordinates, &self.name, &self.identity.datacenter);
             let removed = removed_datacenters(&raft.catalog());
             servers.retain(|server| !removed.contains(&server.datacenter));
-            if !servers.is_empty() && !is_connected {
-                is_connected = true;
-                if agent_tls.accepts_plain() {
-                    tracing::warn!(
-                        port = self.identity.server_port,
-                        "connected to another datacenter without requiring TLS: every host that reaches this port can write to the catalog, so the connection between the datacenters must be private; to require TLS, set tls {{ internal_rpc {{ verify_incoming = true }} }}"
-                    );
-                }
-            }
             datacenters.update(&servers, &datacenter_ids(&known));
             self.remove_stopped_servers(&known, raft).await;
             let removal = async {

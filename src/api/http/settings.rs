@@ -50,6 +50,10 @@ pub struct Settings {
     /// Whether all listeners without TLS refuse a foreign `Host`. Otherwise, they do so only for clients on loopback.
     pub checks_every_host: bool,
     pub own_names: OwnNames,
+    /// Whether the operator trusts every host that can reach this agent, as with `-insecure`.
+    pub trusts_network: bool,
+    /// Whether only access control with `deny` keeps other hosts out of the API. No client may then set a default token.
+    pub relies_on_tokens: bool,
 }
 
 /// The names that are not foreign in the headers `Host` and `Origin`. They are in lower case, and have no final dot.
@@ -144,6 +148,8 @@ impl Default for Settings {
             is_page_read_only: false,
             checks_every_host: false,
             own_names: OwnNames::default(),
+            trusts_network: false,
+            relies_on_tokens: false,
         }
     }
 }

@@ -196,6 +196,7 @@ async fn run_agent(
     data_dir: Option<DataDir>,
     Process { activation, level, monitor, signals }: &mut Process,
 ) -> Result<Ending, Failure> {
+    let running = with_inherited_listeners(config, activation)?;
     let node_id = node_id(config.data_dir.as_deref(), config.node_id).map_err(Failure::new)?;
     let identity = config.identity(node_id);
     if !config.log.json {
@@ -210,10 +211,11 @@ async fn run_agent(
     let mut config_files = config.auto_reload.then(|| ConfigFiles::new(flags.clone(), config.files.clone()));
     let (new_watches, mut reloaded_watches) = watch::channel(config.watches.clone());
     let (new_warnings, warnings) = watch::channel(Vec::new());
-    let config_reader =
-        config_reader(flags.clone(), config.clone(), level.clone(), new_watches, new_warnings);
-    let resources = Resources { data_dir, activation, tls: tls.clone(), monitor: monitor.clone() };
     let mut settings = config.agent.clone();
+    settings.reloadable = running.agent.reloadable.clone();
+    let config_reader =
+        config_reader(flags.clone(), config.clone(), running, level.clone(), new_watches, new_warnings);
+    let resources = Resources { data_dir, activation, tls: tls.clone(), monitor: monitor.clone() };
     // An agent that has joined by itself is not notified when its host shuts down.
     settings.is_permanent &= at_start::joined_directory(config).is_none();
     let mut agent = match Agent::start(identity.into(), settings, resources, config_reader).await {
@@ -321,6 +323,15 @@ async fn run_agent(
     Ok(Ending::Exit(end(if is_success { 0 } else { 1 })))
 }
 
+/// Adds the sockets from systemd to a configuration, and checks that they do not open the API to strangers.
+fn with_inherited_listeners(config: &Config, activation: &Activation) -> Result<Config, Failure> {
+    let mut config = config.clone();
+    config.agent.http_addrs.extend(activation.http.iter().flat_map(|listener| listener.local_addr()));
+    config.agent.https_addrs.extend(activation.https.iter().flat_map(|listener| listener.local_addr()));
+    config.keep_strangers_out().map_err(|open| Failure::new(format!("==> {open}")))?;
+    Ok(config)
+}
+
 /// Reloads the configuration, and reports this to systemd if the agent is ready.
 async fn reload(agent: &Agent, is_ready: bool) {
     if is_ready {
@@ -354,10 +365,12 @@ fn end(code: u8) -> Outcome {
 }
 
 /// Returns the function that reloads the configuration from its sources. It warns about changed keys that
-/// need a restart, and keeps their old values. `warnings` receives all warnings of a reload.
+/// need a restart, and keeps their old values. `running` is `started` with the inherited listeners. `warnings` receives
+/// all warnings of a reload.
 fn config_reader(
     flags: Flags,
     started: Config,
+    running: Config,
     level: log::LevelHandle,
     watches: watch::Sender<Vec<Watch>>,
     warnings: watch::Sender<Vec<String>>,
@@ -396,6 +409,10 @@ fn config_reader(
             tls.https = started.agent.reloadable.tls.https.clone();
         }
         tls.auto_encrypt.is_for_https = started.agent.reloadable.tls.auto_encrypt.is_for_https;
+        // The files may describe other listeners or policies than those that are in force until the next start.
+        let mut reloaded = running.clone();
+        reloaded.agent.reloadable = Reloadable { dns, tls, ..reloadable };
+        reloaded.keep_strangers_out().map_err(|open| format!("until its restart, {open}"))?;
         let (level, watches) = (level.clone(), watches.clone());
         let flags = flags.clone();
         let apply = move || {
@@ -403,7 +420,7 @@ fn config_reader(
             watches.send_replace(config.watches);
             level.set(&config.log.level)
         };
-        Ok((Reloadable { dns, tls, ..reloadable }, Box::new(apply)))
+        Ok((reloaded.agent.reloadable, Box::new(apply)))
     })
 }
 

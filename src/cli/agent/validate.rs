@@ -30,6 +30,9 @@ pub struct Validate {
     /// ignore this security setting, such as auto_config; repeatable
     #[arg(long, value_name = "KEY")]
     ignore_security_key: Vec<String>,
+    /// accept an agent that is open to other hosts, because it is started with -insecure
+    #[arg(long)]
+    insecure: bool,
     /// for ExecReload: also load the certificates, and fail with code 2, because the unit takes 1 for success
     #[arg(long)]
     for_unit: bool,
@@ -87,6 +90,8 @@ fn check(arguments: &Validate, warnings: &mut Vec<String>) -> Outcome {
         paths,
         format,
         ignored_security: ignore_security_key.clone(),
+        // The command line of the unit may have the flag.
+        insecure: arguments.insecure || *for_unit,
         validate: true,
         ..Flags::default()
     };

@@ -23,6 +23,9 @@ pub struct Flags {
     /// configuration as HCL text, which overrides files and other flags; repeatable
     #[arg(long = "hcl", value_name = "TEXT")]
     pub fragments: Vec<String>,
+    /// start even if every host in the network can join or use this agent
+    #[arg(long)]
+    pub insecure: bool,
     /// start without this security setting, such as auto_config; repeatable
     #[arg(long = "ignore-security-key", value_name = "KEY")]
     pub ignored_security: Vec<String>,

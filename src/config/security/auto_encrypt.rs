@@ -65,8 +65,5 @@ pub fn check(top: &mut Fields, config: &crate::Config) {
             "allow_tls",
             "auto_encrypt.allow_tls needs the service mesh, which is off; see the block connect",
         );
-    } else if !rpc.verify_incoming {
-        let text = "if auto_encrypt.allow_tls is turned on, tls.internal_rpc.verify_incoming should be enabled, because agents without a certificate are admitted otherwise";
-        block.warn("allow_tls", text);
     }
 }

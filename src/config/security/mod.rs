@@ -7,4 +7,5 @@ pub(crate) mod encryption;
 pub(crate) mod ignored_keys;
 pub(crate) mod own_names;
 pub(crate) mod secured_data;
+pub(crate) mod strangers;
 pub(crate) mod tls;

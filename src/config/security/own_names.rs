@@ -2,7 +2,7 @@
 
 use crate::{Config, settings::host_name};
 use lictor_api::http::OwnNames;
-use lictor_io::host;
+use lictor_io::{host, net::hosts_lines};
 
 /// Maximum size of `/etc/hosts`. The aliases in a larger file are ignored.
 const HOSTS_FILE_BYTES: u64 = 64 << 20;
@@ -20,8 +20,7 @@ pub fn find(config: &Config) -> OwnNames {
 
 /// Returns the names that share a line of the hosts file with `localhost` or with the name of this host.
 fn aliases<'a>(hosts_file: &'a str, host_name: &str) -> Vec<&'a str> {
-    let lines =
-        hosts_file.lines().map(|line| line.split('#').next().unwrap_or_default().split_whitespace().skip(1));
+    let lines = hosts_lines(hosts_file).map(|words| words.skip(1));
     let is_own = |name: &str| name == "localhost" || name.eq_ignore_ascii_case(host_name);
     lines.filter(|names| names.clone().any(is_own)).flatten().collect()
 }

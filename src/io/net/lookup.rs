@@ -203,11 +203,15 @@ fn with_invalid_byte(error: io::Error, hosts: &[u8], resolv_conf: &[u8]) -> io::
     error
 }
 
+/// Returns the words of each line in the text of `/etc/hosts`: an address, and its names.
+pub fn hosts_lines(text: &str) -> impl Iterator<Item = std::str::SplitWhitespace<'_>> {
+    text.lines().map(|line| line.split('#').next().unwrap_or_default().split_whitespace())
+}
+
 /// Returns the addresses of a host in the text of `/etc/hosts`.
 fn addresses_in_hosts(text: &str, host: &str) -> Vec<IpAddr> {
     let host = host.trim_end_matches('.');
-    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().split_whitespace());
-    let found = lines.filter_map(|mut words| {
+    let found = hosts_lines(text).filter_map(|mut words| {
         let address = words.next()?.parse().ok()?;
         words.any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host)).then_some(address)
     });

@@ -30,7 +30,7 @@ pub use descriptors::{AcceptErrors, descriptors_max, has_free_descriptor};
 pub use listen::{Accept, BoundListener, Listener, bind, bind_even_if_absent, serve};
 #[cfg(any(test, debug_assertions))]
 pub use lookup::fuzz;
-pub use lookup::{connect_to_host, lookup, lookup_blocking, name_servers};
+pub use lookup::{connect_to_host, hosts_lines, lookup, lookup_blocking, name_servers};
 pub use own_address::{DUMMY_ADDRESS, InterfaceKind, OwnAddress, has_address, own_addresses, source_for};
 pub use stream::{Stream, close_if_peer_dies, close_if_peer_stalls, connect};
 

@@ -585,9 +585,8 @@ table! {
             "raise it in time";
     }
 
-    /// The agent runs with `-ignore-security-key`, and without these keys. Or it is a server whose port 8300 accepts other
-    /// hosts without TLS. Or the gossip key can pose as any host, because [some hosts have no
-    /// key yet](older-versions.md#host-keys). Client agents show only their own and that of the leader.
+    /// The agent runs with `-ignore-security-key`, and without these keys. Or the gossip key can pose as any host, because
+    /// [some hosts have no key yet](older-versions.md#host-keys). Client agents show only their own and that of the leader.
     SecurityIgnored = "security_ignored", Note, is_counted: true {
         GossipKeyUnmanaged = "gossip_key_unmanaged",
             "the gossip key can pose as any host, and neither `lictor remove` nor `lictor rotate` changes it",
@@ -595,16 +594,6 @@ table! {
         SecurityKeysIgnored = "security_keys_ignored",
             "some settings do not secure this agent, because of -ignore-security-key",
             "replace these settings, and remove the flag";
-        RpcWithoutTls = "rpc_without_tls",
-            "the port of this server accepts other hosts without TLS, so they can change the catalog",
-            "set tls { internal_rpc { verify_incoming = true } }";
-    }
-
-    /// A client [without a token](status.md#clients-without-a-token) keeps getting empty lists. Only its own agent has this note.
-    TokenMissing = "token_missing", Note, is_counted: false {
-        TokenMissing = "token_missing",
-            "a client keeps getting empty lists, because it sends no token",
-            "create one with `sudo lictor acl token create -for PROGRAM`";
     }
 
     /// Any other note. A command takes each kind that it does not know for a problem, so new notes have this kind.

@@ -34,7 +34,7 @@ fn page_has_each_row_of_the_table() {
 #[test]
 fn notes_have_the_kinds_that_the_released_command_takes_for_notes() {
     let released = "check_not_run container_note mixed_versions read_replica_votes replica_near_limit \
-        security_ignored token_missing unsupported";
+        security_ignored unsupported";
     assert_eq!(kinds(|kind| kind.severity == Severity::Note), released.split(' ').collect());
 }
 

@@ -48,9 +48,7 @@ fn rows(site: &Site) -> Vec<[String; 2]> {
 }
 
 fn rows_by_hand(host: &Host) -> Vec<[String; 2]> {
-    let mut rows = parse_rows(&run_cli(host, &["status", "-format=json"]).0);
-    rows.retain(|[code, _]| code != "rpc_without_tls");
-    rows
+    parse_rows(&run_cli(host, &["status", "-format=json"]).0)
 }
 
 /// Checks that there is exactly one row, with this code and these words. Returns its text.

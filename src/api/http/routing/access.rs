@@ -1,9 +1,9 @@
-//! Access rules that an operator configures: clients that may write, and rate limits. The router checks
+//! Access rules that an operator configures: clients that may write, strangers, and rate limits. The router checks
 //! them before it calls a handler.
 
 use std::{net::IpAddr, sync::Mutex, time::Duration};
 
-use hyper::StatusCode;
+use hyper::{Request, StatusCode};
 use tokio::time::Instant;
 
 use crate::http::{
@@ -11,17 +11,22 @@ use crate::http::{
     response::HttpError,
     settings::{Mode, Rates, Settings},
 };
+use lictor_catalog::acl::DefaultPolicy;
+use lictor_cluster::Acls;
 use lictor_io::{
     mutex::lock,
     rate::{Bucket, Rate},
 };
-use lictor_rpc::ErrorKind;
+use lictor_rpc::{ErrorKind, HttpRequest};
 
 // These texts are Consul's.
 const RESTRICTED: &str = "Access is restricted";
 const RETRY_ELSEWHERE: &str = "rate limit exceeded, try again later or against a different server";
 const RETRY_LATER: &str =
     "rate limit exceeded for operation that can only be performed by the leader, try again later";
+
+const SERVER_ALLOWS: &str = "Permission denied: this agent relies on access control to keep other hosts out, but its servers need no token. Set acl { enabled = true, default_policy = \"deny\" } on the servers, or start this agent with -insecure";
+pub const REMOTE_BOOTSTRAP: &str = "Permission denied: bootstrap the ACLs on the agent's own host, through its loopback address, or with a client certificate";
 
 /// Paths without a rate limit, so that the state of an agent can be read during an overload.
 const EXEMPT: [&str; 3] = ["/v1/agent/", "/v1/operator/", "/v1/status/"];
@@ -42,6 +47,26 @@ pub fn may_write(settings: &Settings, from: Option<IpAddr>) -> Result<(), HttpEr
     match networks.is_empty() || networks.iter().any(|network| network.contains(from)) {
         true => Ok(()),
         false => Err(HttpError::new(StatusCode::FORBIDDEN, RESTRICTED)),
+    }
+}
+
+/// Marks a request whose client has shown a valid certificate.
+#[derive(Clone, Copy)]
+pub struct ClientCertificate;
+
+/// Returns whether a request comes from another host that has no certificate, in a network that the operator does not trust.
+pub fn is_from_stranger<B>(settings: &Settings, from: Option<IpAddr>, request: &Request<B>) -> bool {
+    let is_remote = from.is_some_and(|from| !from.to_canonical().is_loopback());
+    is_remote && !settings.trusts_network && request.extensions().get::<ClientCertificate>().is_none()
+}
+
+/// Returns an error if another agent has forwarded the request of a stranger, and this server would not demand a token.
+pub fn check_default_policy(request: &HttpRequest, acls: Option<&Acls>) -> Result<(), HttpError> {
+    let denies = acls.is_some_and(|acls| acls.settings().default_policy == DefaultPolicy::Deny);
+    if denies || !request.needs_deny {
+        Ok(())
+    } else {
+        Err(HttpError::new(StatusCode::FORBIDDEN, SERVER_ALLOWS))
     }
 }
 

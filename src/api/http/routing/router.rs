@@ -254,6 +254,12 @@ impl Router {
         let done = |reply| Started::Done { reply, has_route: true };
         // The agent that forwards a request has checked its own access rules already.
         let access = match &origin {
+            Origin::Client(from)
+                if route.path == "/v1/acl/bootstrap"
+                    && access::is_from_stranger(settings, *from, &request) =>
+            {
+                Err(HttpError::new(StatusCode::FORBIDDEN, access::REMOTE_BOOTSTRAP))
+            }
             Origin::Client(_) => blocked::may_ask(settings, route.path, &rest),
             Origin::Agent(..) if route.answered_by != AnsweredBy::ThisAgent => Ok(()),
             Origin::Agent(..) => Err(HttpError::new(StatusCode::FORBIDDEN, NOT_FORWARDABLE)),
@@ -322,15 +328,22 @@ impl Router {
         };
         if let Some(received) = &received {
             check_datacenter(received, self.api.datacenter())?;
+            access::check_default_policy(received, self.api.cluster.acls())?;
         }
         let mut call = new_call(&self.api, route, rest, query, &request, received.as_ref(), caller.clone());
         call.request_id = id;
         let wan_addresses_for = call.wan_addresses_for.clone();
         let forwardable = || {
-            received.unwrap_or_else(|| HttpRequest {
-                wan_addresses_for,
-                id,
-                ..forward::forwardable(&request, &caller, self.api.settings.load().pretty)
+            received.unwrap_or_else(|| {
+                let settings = self.api.settings.load();
+                let needs_deny = settings.relies_on_tokens
+                    && access::is_from_stranger(&settings, caller.connection, &request);
+                HttpRequest {
+                    wan_addresses_for,
+                    id,
+                    needs_deny,
+                    ..forward::forwardable(&request, &caller, settings.pretty)
+                }
             })
         };
         Ok(match is_get {

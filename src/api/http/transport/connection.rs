@@ -41,7 +41,7 @@ use super::{
 use crate::http::{
     dns_query,
     request::Query,
-    routing::{Origin, Router, foreign},
+    routing::{Origin, Router, access::ClientCertificate, foreign},
     settings::Limits,
 };
 use lictor_io::{
@@ -56,6 +56,8 @@ pub struct Connection {
     pub offer: Offer,
     /// Address of the client. A Unix socket has none.
     pub from: Option<IpAddr>,
+    /// Whether the client has shown a valid certificate.
+    pub has_certificate: bool,
     pub limits: Limits,
     /// Limits the connections, and the requests of HTTP/2 connections.
     pub capacity: Arc<Capacity>,
@@ -214,7 +216,10 @@ impl Connection {
                 )
             }
             (_, from) => {
-                let request = request.map(RequestBody::Connected);
+                let mut request = request.map(RequestBody::Connected);
+                if self.has_certificate {
+                    request.extensions_mut().insert(ClientCertificate);
+                }
                 match self.refusal_without_token(request.headers()) {
                     Some(refusal) => {
                         Either::Left(router.clone().answer_with_token(request, from, refusal).boxed())

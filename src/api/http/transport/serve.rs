@@ -251,6 +251,7 @@ impl ListenerTask {
                         router: self.router.clone(),
                         offer: self.offer,
                         from,
+                        has_certificate: false,
                         limits,
                         capacity: self.capacity.clone(),
                         beyond,
@@ -305,12 +306,19 @@ enum NoCertificate {
 }
 
 /// Performs the handshake, and serves the protocol that the client has chosen.
-async fn serve_tls(stream: TimedStream, tls: Arc<ServerConfig>, connection: Connection, log: &HandshakeLog) {
+async fn serve_tls(
+    stream: TimedStream,
+    tls: Arc<ServerConfig>,
+    mut connection: Connection,
+    log: &HandshakeLog,
+) {
     let handshake = timeout(connection.limits.handshake_wait, TlsAcceptor::from(tls).accept(stream));
     let accepted = tokio::select! {
         accepted = handshake => accepted,
         () = connection.shutdown.cancelled() => return,
     };
+    connection.has_certificate =
+        matches!(&accepted, Ok(Ok(stream)) if stream.get_ref().1.peer_certificates().is_some());
     match accepted {
         Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
             connection.serve_http2(Box::new(stream)).await;
