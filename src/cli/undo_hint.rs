@@ -26,9 +26,8 @@ pub async fn after_deletion(client: &Client, response: &Response, prefix: &str) 
     }
 }
 
-/// Prints how to undo a restore. After one with `-force`, the nodes and sessions of the foreign snapshot must go, too.
-pub async fn after_restore(client: &Client, response: &Response, was_foreign: bool) {
-    let command = if was_foreign { "restore -all -force" } else { "restore" };
+/// Prints how to undo a restore. `command` is what follows `lictor snapshot`, without the file.
+pub async fn after_restore(client: &Client, response: &Response, command: &str) {
     if let Some(text) = describe(client, response, "undo this restore", command).await {
         print_error(text);
     }

@@ -219,10 +219,9 @@ fn lictor_responds_like_the_consul_whose_snapshot_it_has_restored() {
     assert!(lictor.run(&["snapshot", "inspect", &file]).ends_with(&format!("\n\n{left_out}")));
     let rule =
         "The whole snapshot applies, including its nodes, sessions and locks, because it is from Consul.\n";
-    assert_eq!(
-        run_cli(&lictor, &["snapshot", "restore", &file]),
-        ("Restored snapshot\n".into(), format!("{rule}{left_out}"), 0)
-    );
+    let (output, errors, code) = run_cli(&lictor, &["snapshot", "restore", &file]);
+    assert_eq!((&*output, code), ("Restored snapshot\n", 0));
+    assert!(errors.starts_with(&format!("{rule}{left_out}To undo this restore")), "{errors}");
     let has_mesh =
         || server.request("GET", "/v1/catalog/connect/db", "").1.contains("consul-virtual").then_some(());
     wait_for("virtual addresses", has_mesh, || server.log());

@@ -285,7 +285,8 @@ impl Catalog {
         let mut merged = self.clone();
         let is_secondary =
             current.agents_authority().is_none_or(|authority| authority.certificate.is_empty());
-        if is_secondary && current.all_hosts().next().is_some() {
+        // A snapshot without tokens keeps all current ones, so it must not get any.
+        if is_secondary && current.all_hosts().next().is_some() && self.acl_reset_index().is_some() {
             merged.keep_host_tokens(current, true);
         }
         merged

@@ -67,6 +67,11 @@ impl Catalog {
         Catalog { staging: None, ..self.clone() }
     }
 
+    /// Returns a snapshot whose restore leaves all objects of access control as they are when its last step is applied.
+    pub fn without_acls(&self) -> Catalog {
+        Catalog { acls: Default::default(), ..self.clone() }
+    }
+
     /// Returns the catalog that a restore would produce. Without a rule, it ends with [`Restore::End`].
     pub fn after_restore(&self, snapshot: Catalog, rule: Option<RestoreRule>) -> Result<Catalog, Refusal> {
         let mut after = self.without_restore();

@@ -9,14 +9,26 @@ const PRINTED_NAMES: usize = 20;
 /// Returns the sentence that says which rule of a restore applies.
 pub fn rule(report: &Report) -> String {
     let reason = match report.scope {
+        Scope::Written if report.kept_acls.is_some() => {
+            return "The snapshot is from this datacenter's own history, so only what operators wrote goes back. Tokens, policies, members, sessions and locks stay.".into();
+        }
         Scope::Written => {
-            return "The snapshot is from this datacenter's own history, so only what operators wrote goes back. Members, sessions and locks stay.".into();
+            return "The snapshot is from this datacenter's own history, so only what operators wrote goes back, including tokens and policies. Members, sessions and locks stay.".into();
         }
         Scope::Requested => "of -all",
         Scope::FromConsul => "it is from Consul",
         Scope::OtherHistory => "it is not an earlier state of these servers",
     };
     format!("The whole snapshot applies, including its nodes, sessions and locks, because {reason}.")
+}
+
+/// Lists the objects of access control that stay although they differ from the snapshot. `None` if there are none.
+pub fn kept_acls(report: &Report) -> Option<String> {
+    let kept = report.kept_acls.as_ref().filter(|kept| !kept.is_empty())?;
+    let tables = Vec::from_iter(kept.iter().map(table)).join("\n");
+    Some(format!(
+        "Access control stays as it is, so that revoked access does not return. With -acls:\n{tables}"
+    ))
 }
 
 /// Names the prefixes whose programs are running. `None` if no key is locked.

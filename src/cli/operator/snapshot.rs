@@ -63,7 +63,10 @@ pub struct Restore {
     /// restore a snapshot of Consul although something that restricts access is left out
     #[arg(long)]
     accept_loss: bool,
-    /// also restore members, sessions and locks in a running datacenter
+    /// also restore tokens, policies, roles, auth methods and binding rules in a running datacenter
+    #[arg(long)]
+    acls: bool,
+    /// like -acls, and also restore members, sessions and locks
     #[arg(long)]
     all: bool,
     /// print what would be added, changed and deleted, and change nothing
@@ -204,7 +207,10 @@ fn summarize(from: &mut dyn Read) -> Result<Contents, Box<dyn Error>> {
 
 const TOKEN_REPLACED: &str = "The token of this command is not in the snapshot, so it has ended. From now on, use a management token of the snapshot. After `lictor init`, put that into keys/admin.token, and into your copy of this file.";
 
-pub async fn restore(client: Client, Restore { accept_loss, all, dry_run, force, file }: Restore) -> Outcome {
+pub async fn restore(
+    client: Client,
+    Restore { accept_loss, acls, all, dry_run, force, file }: Restore,
+) -> Outcome {
     let file = file.path()?;
     let read_file =
         || read_data_file(&file).map_err(|error| format!("open {}: {}", file.display(), reason(&error)));
@@ -213,6 +219,7 @@ pub async fn restore(client: Client, Restore { accept_loss, all, dry_run, force,
     let request = Request::put(if dry_run { "/v1/snapshot/dry-run" } else { "/v1/snapshot" })
         .with_any("report", (!dry_run).then_some(""))
         .with_any("undo", (!dry_run).then_some(""))
+        .with_any("acls", acls.then_some(""))
         .with_any("all", all.then_some(""))
         .with_any("force", force.then_some(""))
         .with_any("accept-loss", accept_loss.then_some(""))
@@ -227,6 +234,7 @@ pub async fn restore(client: Client, Restore { accept_loss, all, dry_run, force,
     // Consul sends no report.
     if let Some(report) = &report {
         print_error(restore_report::rule(report));
+        restore_report::kept_acls(report).into_iter().for_each(print_error);
         restore_report::locks(report).into_iter().for_each(print_error);
     }
     if !left_out.is_empty() {
@@ -240,8 +248,14 @@ pub async fn restore(client: Client, Restore { accept_loss, all, dry_run, force,
     {
         print_error(TOKEN_REPLACED);
     }
-    let was_foreign = force && report.is_none_or(|report| report.scope != Scope::Written);
-    undo_hint::after_restore(&client, &response, was_foreign).await;
+    let undo_command = match report {
+        Some(Report { kept_acls: Some(_), .. }) => "restore",
+        Some(Report { scope: Scope::Written, .. }) => "restore -acls",
+        // The nodes and sessions of a foreign snapshot must go, too.
+        _ if force => "restore -all -force",
+        _ => "restore -acls",
+    };
+    undo_hint::after_restore(&client, &response, undo_command).await;
     print("Restored snapshot")
 }
 
@@ -251,6 +265,7 @@ async fn print_dry_run(client: &Client, request: Request) -> Outcome {
         serde_json::from_slice(&response.body).context("Error in the dry run")?;
     let mut sections = Vec::from_iter(report.as_ref().map(restore_report::rule));
     sections.extend(report.as_ref().map(restore_report::differences));
+    sections.extend(report.as_ref().and_then(restore_report::kept_acls));
     sections.extend(report.as_ref().and_then(restore_report::locks));
     sections.extend((!left_out.is_empty()).then(|| describe(&left_out)));
     print(format_args!("{}\n\nThis was a dry run, so nothing has changed.", sections.join("\n\n")))

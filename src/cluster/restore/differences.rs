@@ -30,13 +30,17 @@ pub struct Names {
 /// Maximum number of names in each list of a restore's report. Further ones are only counted.
 const NAMES_MAX: usize = 1000;
 
-/// The declared tables that operators know, with their titles. The tokens come first, because they matter most.
-const TITLES: [(Table, &str); 11] = [
+/// The tables of access control, with their titles. The tokens come first, because they matter most.
+const ACL_TITLES: [(Table, &str); 5] = [
     (Table::AclTokens, Difference::TOKENS),
     (Table::AclPolicies, "Policies"),
     (Table::AclRoles, "Roles"),
     (Table::AclAuthMethods, "Auth methods"),
     (Table::AclBindingRules, "Binding rules"),
+];
+
+/// The other declared tables that operators know, with their titles.
+const TITLES: [(Table, &str); 6] = [
     (Table::Intentions, "Intentions"),
     (Table::ConfigEntries, "Config entries"),
     (Table::CaState, "Mesh CA"),
@@ -48,6 +52,10 @@ const TITLES: [(Table, &str); 11] = [
 impl Difference {
     /// Title of the table of tokens.
     pub const TOKENS: &str = "Tokens";
+
+    fn has_changes(&self) -> bool {
+        self.added.count + self.changed.count + self.deleted.count > 0
+    }
 }
 
 impl Names {
@@ -77,16 +85,29 @@ pub(super) fn locked_prefixes(catalog: &Catalog) -> Names {
     names
 }
 
-/// Returns the tables that differ. Indexes do not count.
-pub(super) fn between(before: &Catalog, after: &Catalog) -> Vec<Difference> {
-    let both = [before, after];
+/// Returns the tables of access control that differ. Indexes do not count.
+pub(super) fn of_acls(before: &Catalog, after: &Catalog) -> Vec<Difference> {
+    let mut all = of_declared(&ACL_TITLES, [before, after]);
+    all.retain(Difference::has_changes);
+    all
+}
+
+fn of_declared(titles: &[(Table, &str)], both: [&Catalog; 2]) -> Vec<Difference> {
     let mut all = Vec::new();
-    for (id, title) in TITLES {
-        for table in TABLES.iter().filter(|table| table.table == id) {
+    for (id, title) in titles {
+        for table in TABLES.iter().filter(|table| table.table == *id) {
             let records = both.map(|catalog| (table.records)(catalog).map(|record| (record.key(), record)));
             all.push(compare(title, records, AnyRecord::has_content_of, name_of));
         }
     }
+    all
+}
+
+/// Returns the tables that differ. Indexes do not count.
+pub(super) fn between(before: &Catalog, after: &Catalog) -> Vec<Difference> {
+    let both = [before, after];
+    let mut all = of_acls(before, after);
+    all.extend(of_declared(&TITLES, both));
 
     let keys = both.map(|catalog| catalog.entries_under(b"").map(|entry| (&entry.key, &**entry)));
     let is_same_key = |old: &&Entry, new: &&Entry| {
@@ -134,7 +155,7 @@ pub(super) fn between(before: &Catalog, after: &Catalog) -> Vec<Difference> {
         |session| format!("{:?} on {}", session.name, session.node),
     ));
 
-    all.retain(|table| table.added.count + table.changed.count + table.deleted.count > 0);
+    all.retain(Difference::has_changes);
     all
 }
 

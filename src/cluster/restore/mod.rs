@@ -18,6 +18,8 @@ pub use scope::Scope;
 pub struct Order {
     /// Whether the whole snapshot is restored even in a running datacenter.
     pub wants_all: bool,
+    /// Whether tokens, policies, roles, auth methods and binding rules go back even in a running datacenter.
+    pub wants_acls: bool,
     /// Whether a snapshot of another installation or datacenter is accepted.
     pub is_forced: bool,
     /// Whether the restore is only described.
@@ -39,6 +41,9 @@ pub struct Report {
     pub locked_prefixes: Names,
     /// The tables that would change. Only a dry run lists them.
     pub differences: Vec<Difference>,
+    /// What would change in the tables of access control if they went back, too. `None` if they do go back.
+    #[serde(rename = "KeptACLs", default)]
+    pub kept_acls: Option<Vec<Difference>>,
 }
 
 /// A restore that is ready for the log.
@@ -92,11 +97,16 @@ impl Order {
             snapshot = scope::with_token(&snapshot, caller)?;
         }
 
-        let mut report =
-            Report { scope, locked_prefixes: differences::locked_prefixes(current), differences: Vec::new() };
+        let after = |snapshot: &Catalog| current.after_restore(snapshot.with_copied_hosts(current), rule);
+        let locked_prefixes = differences::locked_prefixes(current);
+        let mut report = Report { scope, locked_prefixes, differences: Vec::new(), kept_acls: None };
+        // An earlier state may have access that an operator has revoked since.
+        if scope == Scope::Written && !self.wants_acls {
+            report.kept_acls = Some(differences::of_acls(current, &after(&snapshot)?));
+            snapshot = snapshot.without_acls();
+        }
         if self.is_dry_run {
-            let after = current.after_restore(snapshot.with_copied_hosts(current), rule)?;
-            report.differences = differences::between(current, &after);
+            report.differences = differences::between(current, &after(&snapshot)?);
         }
         Ok(Plan { snapshot, rule, report })
     }

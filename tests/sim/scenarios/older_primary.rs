@@ -214,7 +214,7 @@ fn secondary_waits_for_an_older_disk_whose_index_has_overtaken_its_copy() {
 fn restore_into_a_running_primary_reaches_all_datacenters() {
     let changed = Changed::start();
     let oak = &changed.oak;
-    oak.run(&["snapshot", "restore", &changed.snapshot]).success();
+    oak.run(&["snapshot", "restore", "-acls", &changed.snapshot]).success();
     changed.assert_settled(true);
 
     // A whole restore also reaches a datacenter that was cut off at that time.

@@ -10,6 +10,7 @@ use crate::{
 
 scenarios![
     restore_brings_back_only_what_operators_wrote,
+    restore_brings_no_revoked_access_back,
     restore_of_everything_waits_for_the_lock_delay,
     snapshot_of_another_installation_needs_force_and_can_be_undone,
     new_servers_take_the_whole_snapshot_of_any_installation,
@@ -68,7 +69,7 @@ fn restore_brings_back_only_what_operators_wrote() {
     ash.wait_for_name(WEB, &[&oak, &elm, &ash, &fir]);
 
     let admin = format!("-token={}", oak.token("admin"));
-    let plan = restore(&ash, &[&admin, "-dry-run"], &file).success();
+    let plan = restore(&ash, &[&admin, "-acls", "-dry-run"], &file).success();
     let [returning, ending] = [&old, &new].map(|token| token["AccessorID"].as_str().unwrap());
     let changes = format!(
         "stay.\n\nTokens: 1 would return, 1 would end\n  + {returning} \"old\"\n  - {ending} \"new\\nline\"\n\n\
@@ -79,7 +80,7 @@ fn restore_brings_back_only_what_operators_wrote() {
 
     let living = || [LOCK, "/v1/session/list", "/v1/health/service/web"].map(|path| read(&oak, path));
     let before = living();
-    let restored = restore(&ash, &[&admin], &file);
+    let restored = restore(&ash, &[&admin, "-acls"], &file);
     assert_eq!(restored.stdout, "Restored snapshot\n", "{restored:?}");
     assert!(
         restored.stderr.contains("own history") && restored.stderr.contains("\n  service/pg/\n"),
@@ -90,6 +91,49 @@ fn restore_brings_back_only_what_operators_wrote() {
     assert_eq!(ash.resolve("db.node.consul."), ["192.0.2.1"]);
     assert_eq!(read(&oak, "/v1/kv/service/pg/config?raw"), 1);
     assert!(works(&oak, &old) && !works(&oak, &new));
+}
+
+/// A secondary datacenter has only its local tokens to restore.
+fn restore_brings_no_revoked_access_back() {
+    let oak = Site::joined("oak", &[]);
+    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    let admin = oak.token("admin");
+    let rules = |level| json!({"Name": "app", "Rules": format!(r#"key "app" {{ policy = "{level}" }}"#)});
+    let policy = oak.administer("/v1/acl/policy", &rules("write"));
+    sleep(5);
+    for site in [&far, &oak] {
+        let send = |method, path: &str, body: Value| {
+            let (status, text) = site.request(&admin, method, path, &body.to_string());
+            assert_eq!(status, 200, "{path}: {text}");
+            serde_json::from_str::<Value>(&text).unwrap()
+        };
+        let create = || send("PUT", "/v1/acl/token", json!({"Local": true, "Policies": [{"Name": "app"}]}));
+        let [revoked, narrowed] = [create(), create()];
+        send("PUT", "/v1/kv/app", json!(1));
+        let backups = Folder::new();
+        let file = save(site, &admin, &backups);
+        let accessor = revoked["AccessorID"].as_str().unwrap();
+        send("DELETE", &format!("/v1/acl/token/{accessor}"), json!({}));
+        let new = create();
+        send("PUT", "/v1/kv/app", json!(2));
+        let is_primary = site.name == "oak";
+        if is_primary {
+            oak.administer(&format!("/v1/acl/policy/{}", policy["ID"].as_str().unwrap()), &rules("read"));
+        }
+        let may_write =
+            || site.request(narrowed["SecretID"].as_str().unwrap(), "PUT", "/v1/kv/app", "3").0 == 200;
+
+        let restored = restore(site, &["-token", &admin], &file);
+        let listed = format!("With -acls:\nTokens: 1 would return, 1 would end\n  + {accessor}");
+        assert!(restored.is_success() && restored.stderr.contains(&listed), "{restored:?}");
+        assert_eq!(restored.stderr.contains("Policies: 1 would change\n  ~ app"), is_primary);
+        assert_eq!(send("GET", "/v1/kv/app?raw", json!({})), 1);
+        assert_eq!([works(site, &revoked), works(site, &new), may_write()], [false, true, !is_primary]);
+
+        let restored = restore(site, &["-token", &admin, "-acls"], &file);
+        assert!(restored.stderr.contains("lictor snapshot restore -acls /"), "{restored:?}");
+        assert_eq!([works(site, &revoked), works(site, &new), may_write()], [true, false, true]);
+    }
 }
 
 fn restore_of_everything_waits_for_the_lock_delay() {

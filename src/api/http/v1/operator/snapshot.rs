@@ -65,6 +65,7 @@ async fn restore(mut call: Call, is_dry_run: bool) -> Outcome {
     let wants_report = is_dry_run || call.flag("report")?;
     let order = Order {
         wants_all: call.flag("all")?,
+        wants_acls: call.flag("acls")?,
         is_forced: call.flag("force")?,
         is_dry_run,
         datacenter: call.api.datacenter().clone(),
