@@ -94,7 +94,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
             tokens: access_control.tokens,
             kubernetes: Default::default(),
             audit: None,
-            backup: None,
+            backup: Some(super::cluster::backup::defaults()),
             external_checks: Default::default(),
         },
         checks: check::Settings {

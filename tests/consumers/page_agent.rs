@@ -72,7 +72,8 @@ fn agent_view_shows_listeners_certificates_and_backups() {
         "-hcl=ports {{ https = 8501 }} tls {{ https {{ cert_file = {certificate:?}, key_file = {key:?} }} }}"
     );
     let mut server = Host::new("oak");
-    server.start(&[], &["-server", "-bootstrap-expect=1", "-ui", &https]);
+    let no_backups = "-hcl=lictor { backup { enabled = false } }";
+    server.start(&[], &["-server", "-bootstrap-expect=1", "-ui", &https, no_backups]);
     server.wait_for_write("ready");
     let Some(page) = open(&server, "?view=agent") else { return };
     let address = server.address;

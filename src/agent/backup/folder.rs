@@ -7,11 +7,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::name::{Entry, NUMBER_MAX, Series, parse_any, surplus};
+use super::{
+    memory,
+    name::{Entry, NUMBER_MAX, Series, parse_any, surplus},
+};
 use lictor_catalog::Catalog;
 use lictor_io::{
     atomic_file::{self, with_path},
-    disk,
+    disk, host,
 };
 use lictor_raft::{ArchiveForm, ArchiveHead, inspect_archive, read_archive_part, write_archive_as};
 
@@ -155,7 +158,7 @@ impl Folder {
         self.directory.join(self.series.hidden_name(purpose))
     }
 
-    fn entries(&self) -> Result<Vec<Entry>, String> {
+    pub fn entries(&self) -> Result<Vec<Entry>, String> {
         Ok(self.names()?.iter().filter_map(|name| self.series.parse(name)).collect())
     }
 
@@ -172,7 +175,15 @@ impl Folder {
 }
 
 /// Checks that a file has a valid catalog, and is the archive with this head. Returns its uncompressed size in bytes.
+///
+/// Without the memory for that catalog, it checks only the checksums, because the kernel would kill the server.
 fn verify(path: &Path, head: &ArchiveHead) -> io::Result<u64> {
+    if !memory::fits_twice(host::system_file) {
+        tracing::info!(
+            "verifying only the checksums of a backup, because a second catalog would not fit into memory"
+        );
+        return measure(path);
+    }
     let fault = match inspect_archive(File::open(path)?) {
         Ok(summary) if summary.head == *head => return Ok(summary.bytes),
         Ok(summary) => format!("found the snapshot {}; expected {}", summary.head.id, head.id),

@@ -8,6 +8,7 @@
 //! ```
 
 mod folder;
+mod memory;
 mod name;
 mod number;
 mod schedule;

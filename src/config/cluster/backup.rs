@@ -13,9 +13,14 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 const KEEP: usize = 48;
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Returns the settings. Their directory is empty if [`complete`] must choose it.
+/// Returns the settings that apply without the block. [`complete`] chooses their directory.
+pub fn defaults() -> Settings {
+    Settings { interval: INTERVAL, directory: PathBuf::new(), keep: KEEP, upload: None }
+}
+
+/// Returns the settings, unless backups are off. Their directory is empty if [`complete`] must choose it.
 pub fn read(own: &mut Fields) -> Option<Settings> {
-    let mut block = own.block("backup")?;
+    let Some(mut block) = own.block("backup") else { return Some(defaults()) };
     let interval = read_duration(&mut block, "interval").unwrap_or(INTERVAL);
     let directory: PathBuf = block.non_empty_text("directory").unwrap_or_default().into();
     let keep = block.between("keep", 1..=100_000).unwrap_or(KEEP);
@@ -59,7 +64,18 @@ fn read_upload(block: &mut Fields) -> Option<Upload> {
 /// Applies the rules that involve other keys. Servers and client agents may share a file, so the block is no error there.
 pub fn complete(top: &mut Fields, config: &mut Config) {
     let backup = &mut config.agent.reloadable.backup;
-    let (Some(settings), Some(own)) = (backup.as_mut(), top.block("lictor")) else { return };
+    let Some(settings) = backup.as_mut() else { return };
+    let with_block = top.block("lictor").and_then(|mut own| own.peek("backup").is_some().then_some(own));
+    let Some(own) = with_block else {
+        // A server whose catalog is only in memory creates a new datacenter at each start.
+        match &config.data_dir {
+            Some(data_dir) if config.server && !config.agent.in_memory => {
+                settings.directory = data_dir.join(BACKUPS_DIRECTORY)
+            }
+            _ => *backup = None,
+        }
+        return;
+    };
     if !config.server {
         own.warn("backup", "lictor.backup has no effect without 'server = true'");
         *backup = None;

@@ -9,8 +9,18 @@ use crate::{support::security::ROOT, world::World};
 pub struct Sizes(BTreeMap<String, f64>);
 
 /// Parts of the names of gauges that do not count the entries of a queue or table, or that describe the whole process.
-const NO_SIZES: [&str; 11] = [
-    "process_", "runtime", "index", "Index", "_term", "second", "expiry", "bytes", "serial", "LogAge",
+const NO_SIZES: [&str; 12] = [
+    "process_",
+    "runtime",
+    "index",
+    "Index",
+    "_term",
+    "second",
+    "expiry",
+    "bytes",
+    "serial",
+    "LogAge",
+    "backup_age",
     "Duration",
 ];
 

@@ -13,6 +13,7 @@ use crate::support::{
 };
 
 scenarios![
+    server_without_the_block_has_backups_and_undo_files,
     restarts_and_wrong_clocks_neither_flood_nor_postpone_backups,
     failing_backups_and_uploads_are_problems_at_a_client_agent,
     wiped_server_keeps_the_former_backups_and_restores_one,
@@ -26,6 +27,17 @@ scenarios![
 ];
 
 const YEAR_SECS: i64 = 365 * 24 * 60 * 60;
+
+fn server_without_the_block_has_backups_and_undo_files() {
+    let [mut oak, mut ash] = ["oak", "ash"].map(Host::new);
+    oak.start(&[], &["-server", "-bootstrap"]);
+    ash.start(&[oak.address], &[]);
+    oak.wait_for_write("a");
+    wait_for("a backup", || oak.get("/v1/agent/backup")["Last"]["File"].as_str().map(drop), || oak.log());
+    let (_, hint, _) = run_cli(&ash, &["kv", "delete", "-recurse", "a"]);
+    assert!(hint.contains("backups/.undo/before-delete-keys"), "{hint}");
+    assert_eq!(ash.get("/v1/agent/backup"), Value::Null);
+}
 
 /// Starts a single server with these settings in the block `backup`.
 fn start(host: &mut Host, directory: &Path, settings: &str) {
