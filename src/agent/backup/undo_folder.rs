@@ -2,7 +2,7 @@
 //!
 //! They are in a hidden directory below the scheduled backups, so that a script never takes one for the newest backup.
 
-use std::{cmp::Reverse, fs, path::PathBuf};
+use std::{cmp::Reverse, collections::BTreeMap, fs, path::PathBuf};
 
 use chrono::{DateTime, SubsecRound, Utc};
 
@@ -23,12 +23,12 @@ struct Stored {
     path: PathBuf,
 }
 
-const DIRECTORY: &str = ".undo";
+pub const DIRECTORY: &str = ".undo";
 const RESTORE: &str = "before-restore";
 const ALL_KEYS: &str = "before-delete-all";
-/// Start of the label for a deletion of many keys. A hash of their first letters follows.
+/// Start of the label for a deletion of many keys. Their area and their size follow.
 const MANY_KEYS: &str = "before-delete-keys";
-/// The starts of the labels, and how many files with each are kept.
+/// The starts of the labels, and how many files with each are kept. Each size is counted separately.
 const KEPT: [(&str, usize); 3] = [(RESTORE, 4), (ALL_KEYS, 4), (MANY_KEYS, 8)];
 
 impl UndoFolder {
@@ -41,7 +41,7 @@ impl UndoFolder {
         let label = match erasure.kind {
             ErasureKind::Restore => RESTORE.into(),
             ErasureKind::AllKeys => ALL_KEYS.into(),
-            ErasureKind::ManyKeys { area } => format!("{MANY_KEYS}-{area:08x}"),
+            ErasureKind::ManyKeys { area, size } => format!("{MANY_KEYS}-{area:08x}-{size}"),
         };
         let number = number::next(self.0.highest_number().map_err(WriteError::Other)?, time);
         let name = format!("{label}.{}", self.0.series.name(Entry { number, time: time.trunc_subsecs(0) }));
@@ -79,12 +79,18 @@ impl UndoFolder {
 
     fn delete_surplus(&self) -> Result<(), String> {
         for (start, keep) in KEPT {
-            let mut files = self.files()?;
-            files.retain(|file| file.label.starts_with(start));
-            while files.len() > keep
-                && let Some(file) = take_least_needed(&mut files)
-            {
-                atomic_file::remove(&file.path)?;
+            let mut by_size: BTreeMap<Option<String>, Vec<Stored>> = BTreeMap::new();
+            for file in self.files()? {
+                let Some(area_and_size) = file.label.strip_prefix(start) else { continue };
+                let size = area_and_size.split('-').nth(2).map(String::from);
+                by_size.entry(size).or_default().push(file);
+            }
+            for mut files in by_size.into_values() {
+                while files.len() > keep
+                    && let Some(file) = take_least_needed(&mut files)
+                {
+                    atomic_file::remove(&file.path)?;
+                }
             }
         }
         Ok(())
@@ -92,13 +98,17 @@ impl UndoFolder {
 
     fn files(&self) -> Result<Vec<Stored>, String> {
         let parse = |name: &String| {
-            let (label, backup) = name.split_once('.')?;
+            let (label, backup) = split_label(name)?;
             let entry = self.0.series.parse(backup)?;
-            let is_own = KEPT.iter().any(|(start, _)| label.starts_with(start));
-            is_own.then(|| Stored { label: label.into(), entry, path: self.0.directory.join(name) })
+            Some(Stored { label: label.into(), entry, path: self.0.directory.join(name) })
         };
         Ok(self.0.names()?.iter().filter_map(parse).collect())
     }
+}
+
+/// Returns the label in the name of an undo file, and the rest of the name. `None` for another file.
+pub fn split_label(name: &str) -> Option<(&str, &str)> {
+    name.split_once('.').filter(|(label, _)| KEPT.iter().any(|(start, _)| label.starts_with(start)))
 }
 
 /// Takes the oldest file of the most frequent label. A program that deletes keys all day thus replaces its own files.

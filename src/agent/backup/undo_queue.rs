@@ -12,18 +12,44 @@ use lictor_raft::{Erasure, ErasureKind};
 #[derive(Default)]
 pub struct UndoQueue {
     waiting: VecDeque<Erasure>,
-    /// The buckets that are not full. Each kind has its own, so that a busy program cannot use up that of an operator.
-    kinds: BTreeMap<ErasureKind, Bucket>,
-    /// The bucket that the deletions in all areas share.
-    areas: Bucket,
+    /// The buckets that are not full.
+    buckets: BTreeMap<Limit, Bucket>,
     /// The last erasures that were admitted, by index.
     admitted: BTreeMap<u64, UndoState>,
     /// The last erasures that were refused, by index, with the reason.
     refused: BTreeMap<u64, &'static str>,
 }
 
-const KIND_RATE: Rate = Rate { per_sec: 1.0 / 900.0, burst: 4.0 };
-const AREAS_RATE: Rate = Rate { per_sec: 1.0 / 180.0, burst: 12.0 };
+/// A group of erasures that share a rate. Repeated deletions reach the limit of their prefix first, which protects the other limits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Limit {
+    /// The deletions of one kind with this hash of their prefix.
+    Prefix(ErasureKind, u32),
+    Kind(ErasureKind),
+    /// The deletions of one size in all areas.
+    Size(usize),
+}
+
+impl Limit {
+    fn rate(self) -> Rate {
+        match self {
+            Limit::Prefix(..) => Rate { per_sec: 1.0 / 3600.0, burst: 2.0 },
+            Limit::Kind(_) => Rate { per_sec: 1.0 / 900.0, burst: 4.0 },
+            Limit::Size(_) => Rate { per_sec: 1.0 / 180.0, burst: 12.0 },
+        }
+    }
+
+    fn all_of(erasure: &Erasure) -> Vec<Limit> {
+        let kind = erasure.kind;
+        match kind {
+            ErasureKind::ManyKeys { size, .. } => {
+                vec![Limit::Prefix(kind, erasure.prefix), Limit::Kind(kind), Limit::Size(size)]
+            }
+            ErasureKind::Restore | ErasureKind::AllKeys => vec![Limit::Kind(kind)],
+        }
+    }
+}
+
 /// Maximum number of catalogs that wait for the disk. Further deletions and restores get no undo file.
 const WAITING_MAX: usize = 8;
 /// Number of admitted and of refused erasures that are remembered.
@@ -34,7 +60,7 @@ impl UndoQueue {
     pub fn add(&mut self, erasure: Erasure, now: Instant) {
         if self.waiting.len() >= WAITING_MAX {
             remember(&mut self.refused, erasure.index, "too many undo files are waiting for its disk");
-        } else if !self.admit(erasure.kind, now) {
+        } else if !self.admit(&Limit::all_of(&erasure), now) {
             remember(&mut self.refused, erasure.index, "it has reached the rate limit for undo files");
         } else {
             self.set_state(erasure.index, UndoState::Saving);
@@ -56,19 +82,17 @@ impl UndoQueue {
         refusal.or_else(|| self.admitted.get(&index).cloned())
     }
 
-    fn admit(&mut self, kind: ErasureKind, now: Instant) -> bool {
-        self.kinds.retain(|_, bucket| !bucket.wait(KIND_RATE.burst, KIND_RATE, now).is_zero());
-        let own = self.kinds.entry(kind).or_default();
-        if !own.wait(1.0, KIND_RATE, now).is_zero() {
+    fn admit(&mut self, limits: &[Limit], now: Instant) -> bool {
+        self.buckets.retain(|limit, bucket| !bucket.wait(limit.rate().burst, limit.rate(), now).is_zero());
+        let is_exhausted = |limit: &Limit| {
+            self.buckets.get(limit).is_some_and(|bucket| !bucket.wait(1.0, limit.rate(), now).is_zero())
+        };
+        if limits.iter().any(is_exhausted) {
             return false;
         }
-        if matches!(kind, ErasureKind::ManyKeys { .. }) {
-            if !self.areas.wait(1.0, AREAS_RATE, now).is_zero() {
-                return false;
-            }
-            self.areas.take(1.0, AREAS_RATE, now);
+        for limit in limits {
+            self.buckets.entry(*limit).or_default().take(1.0, limit.rate(), now);
         }
-        own.take(1.0, KIND_RATE, now);
         true
     }
 }
@@ -88,9 +112,15 @@ mod tests {
     fn hanging_disk_keeps_a_limited_number_of_catalogs_in_memory() {
         let mut queue = UndoQueue::default();
         for area in 0..1000 {
-            let kind = ErasureKind::ManyKeys { area };
-            let erasure =
-                Erasure { kind, before: Default::default(), index: area.into(), term: 1, log_index: 1 };
+            let kind = ErasureKind::ManyKeys { area, size: 4 };
+            let erasure = Erasure {
+                kind,
+                prefix: 0,
+                before: Default::default(),
+                index: area.into(),
+                term: 1,
+                log_index: 1,
+            };
             queue.add(erasure, Instant::now());
         }
         assert_eq!(queue.waiting.len(), WAITING_MAX);

@@ -29,13 +29,15 @@ impl Mistakes {
     pub fn step(&mut self, random: &mut Rng) {
         if self.left > 0 && random.u8(..4) == 0 {
             self.left -= 1;
-            let _may_fail = erase(self.agents[random.usize(..self.agents.len())]);
+            // One prefix gets only two files in a row.
+            let prefix = if self.left == 0 { "mistake/" } else { "mistake" };
+            let _may_fail = erase(self.agents[random.usize(..self.agents.len())], prefix);
         }
     }
 
     /// Checks that the servers still save undo files, and that each file of these deletions brings all keys back.
     pub fn finish(&self, world: &mut World) {
-        world.wait("a deletion", |world| erase(world.api(0)));
+        world.wait("a deletion", |world| erase(world.api(0), "mistake/"));
         for at in world.servers(PRIMARY) {
             let files = world.wait("an undo file", |world| {
                 let all = fs::read_dir(world.hosts[at].data().join("backups/.undo")).into_iter().flatten();
@@ -54,8 +56,8 @@ impl Mistakes {
 }
 
 /// Writes the tree, and deletes it.
-fn erase(api: Api) -> Result<(), String> {
+fn erase(api: Api, prefix: &str) -> Result<(), String> {
     let writes = (0..KEYS).map(|number| json!({"KV": {"Verb": "set", "Key": format!("mistake/{number}")}}));
     api.put("/v1/txn", &json!(Vec::from_iter(writes)).to_string())?;
-    api.send("DELETE", "/v1/kv/mistake/?recurse", "").map(drop)
+    api.send("DELETE", &format!("/v1/kv/{prefix}?recurse"), "").map(drop)
 }

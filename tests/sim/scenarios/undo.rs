@@ -17,6 +17,7 @@ scenarios![
     printed_command_undoes_a_restore,
     only_new_and_large_deletions_make_undo_files,
     busy_program_takes_neither_the_rate_nor_the_files_of_others,
+    routine_deletions_leave_the_undo_to_larger_ones,
     undo_files_leave_the_disk_to_raft_and_to_scheduled_backups,
     recovery_leaves_locks_and_newer_values_alone,
     recovery_loses_no_concurrent_write,
@@ -106,6 +107,8 @@ fn export_fails_if_the_token_hides_all_keys() {
     fill(&oak, "other/", 2);
     let token = oak.token_with(r#"key_prefix "app/" { policy = "read" }"#);
 
+    let denied = ash.run(&["kv", "export", "-token=anonymous"]);
+    assert_fails(&denied, "anonymous token lacks permission");
     for arguments in [&[][..], &["app/"], &["-token", &token, "other/"]] {
         let exported = ash.run(&[&["kv", "export"], arguments].concat());
         assert_fails(&exported, "no key that the token may read");
@@ -233,6 +236,31 @@ fn busy_program_takes_neither_the_rate_nor_the_files_of_others() {
     assert_eq!(undo_files(&oak).len(), 9);
     let scheduled = send(&oak, "GET", "/v1/agent/backup", "");
     assert!(oak.folder.join("data/backups").join(scheduled["Last"]["File"].as_str().unwrap()).exists());
+}
+
+fn routine_deletions_leave_the_undo_to_larger_ones() {
+    let mut oak = Site::joined("oak", &[]);
+    fill(&oak, "stays", 1);
+    let erase = |site: &Site, prefix: &str, count| {
+        fill(site, prefix, count);
+        delete(site, prefix)
+    };
+    (0..6).for_each(|_| drop(erase(&oak, "app/tmp/", 12)));
+    assert_eq!(undo_files(&oak).len(), 2);
+    assert_prints(&oak.run(&hint(&erase(&oak, "app/config/", 12), &oak)), &["Added: 12 keys"]);
+
+    // Folders with changing names exhaust their area, and then all areas.
+    names("app/job-", 4).for_each(|prefix| drop(erase(&oak, &prefix, 12)));
+    assert_prints(&oak.run(&hint(&delete(&oak, "app/"), &oak)), &["Added: 12 keys"]);
+    let work = |site: &Site| Vec::from_iter(('k'..='t').map(|letter| erase(site, &format!("{letter}/"), 12)));
+    assert_prints(&work(&oak)[9], &["rate limit"]);
+    let large = erase(&oak, "app/tmp/", 48);
+
+    // A restart fills the buckets, as an hour would.
+    oak.restart();
+    sleep(5);
+    work(&oak);
+    assert_prints(&oak.run(&hint(&large, &oak)), &["Added: 48 keys"]);
 }
 
 fn undo_files_leave_the_disk_to_raft_and_to_scheduled_backups() {
