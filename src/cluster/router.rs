@@ -168,7 +168,7 @@ impl Router {
     }
 
     /// Returns the end of the pause while it lasts.
-    fn pause_end(&self) -> Option<Instant> {
+    pub(crate) fn pause_end(&self) -> Option<Instant> {
         self.paused_until.get().copied().filter(|end| Instant::now() < *end)
     }
 

@@ -1,16 +1,47 @@
-//! Holds the requests of an only voter that meets unknown servers of its datacenter. It may be an old image, and client agents
-//! find it before their leader does.
+//! Holds the requests of an only voter that may be an old image: its writes after a boot, and all requests when it meets unknown
+//! servers of its datacenter. Clients find such a server before the real leader does.
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{future::pending, path::Path, sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep_until};
 
 use super::Server;
 use crate::{server_choice::announced_id, server_view::ServerView};
 use lictor_gossip::{Member, Status};
+use lictor_io::{atomic_file, host};
+use lictor_raft::ProposeError;
 
 /// Time for another leader to reach this server. After it, this server handles requests again.
 const CONTACT_WAIT: Duration = Duration::from_secs(3);
+/// Time for which an only voter holds writes after a boot, so that other servers can reach it first.
+pub(super) const BOOT_WAIT: Duration = Duration::from_secs(1);
+/// Name of the file in the data directory with the boot ID of the server's last start.
+const BOOT_FILE: &str = "boot-id";
+
+/// Returns whether a server with stored data starts for the first time since its host has booted, and records this start.
+pub(super) fn has_booted(raft_folder: &Path) -> bool {
+    let path = raft_folder.with_file_name(BOOT_FILE);
+    let boot = host::boot_id();
+    if !boot.is_empty() && atomic_file::read(&path).is_ok_and(|last| last.as_deref() == Some(boot.as_bytes()))
+    {
+        return false;
+    }
+    let _next_start_waits_too = atomic_file::write_without_sync(&path, boot.as_bytes());
+    raft_folder.exists()
+}
 
 impl Server {
+    /// Returns once this server may confirm writes after a boot.
+    ///
+    /// # Errors
+    /// If it has met other servers in the meantime. The write has not happened.
+    pub(super) async fn wait_after_boot(&self) -> Result<(), ProposeError> {
+        let must_wait = |end: &Instant| Instant::now() < *end && self.raft.peers().len() <= 1;
+        let Some(end) = self.boot_wait_end.filter(must_wait) else { return Ok(()) };
+        Box::pin(sleep_until(end)).await;
+        if self.router.pause_end().is_some() { Err(ProposeError::NoLeader) } else { Ok(()) }
+    }
+
     /// Pauses requests if this is the only voter, and the first servers that it meets are not its peers. Never returns.
     pub(super) async fn watch_first_contact(self: Arc<Self>) {
         let mut members = self.members.clone();

@@ -134,6 +134,8 @@ pub struct Server {
     last_contacts: Mutex<last_contacts::LastContacts>,
     pub(super) write_durations: WriteDurations,
     row_counter: RowCounter,
+    /// Until this time, an only voter holds writes, because it may be an old image.
+    boot_wait_end: Option<tokio::time::Instant>,
     /// Empty while the service mesh is disabled.
     signing: OnceLock<Signing>,
 }
@@ -166,6 +168,7 @@ impl Server {
         let lanes = Arc::new(Lanes::new(rpc.connector().clone()));
         let transport = RaftTransport { lanes: lanes.clone(), addresses: addresses.clone() };
         let data_dir = settings.raft.folder.as_deref().and_then(Path::parent).map(Path::to_owned);
+        let has_booted = settings.raft.folder.as_deref().is_some_and(first_contact::has_booted);
         let (raft, task) = Raft::open(settings.raft, Arc::new(transport), stop.clone()).await?;
         if let Some(version) = lictor_io::host::simulated_command_version() {
             raft.set_command_version(version);
@@ -204,6 +207,7 @@ impl Server {
         let server = Server {
             identity: identity.clone(),
             members: members.clone(),
+            boot_wait_end: has_booted.then(|| tokio::time::Instant::now() + first_contact::BOOT_WAIT),
             server_view: ServerView::new(members.clone()),
             rpc: rpc.clone(),
             link: Arc::new(Link::new(setup, raft.clone(), router.clone(), tokens.clone(), data_dir)),

@@ -142,6 +142,7 @@ impl Server {
         actor: Option<&'a Actor>,
     ) -> BoxFuture<'a, Result<Reply, WriteError>> {
         Box::pin(async move {
+            self.wait_after_boot().await?;
             let (summary, start) = (self.write_durations.of(&command), now());
             let _turn = self.external_checks.keep_results(&mut command).await?;
             let reply = match command.has_shared_cost() {

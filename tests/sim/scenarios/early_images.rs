@@ -1,6 +1,6 @@
 //! The first server boots from an image of the time when it was the only voter, and so elects itself.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use serde_json::{Value, json};
 
@@ -8,11 +8,19 @@ use super::{rotation::rotate, servers::recover};
 use crate::{
     simulator::{links::links, seed},
     site::{Site, servers, sleep, watch_name},
-    support::{Finished, Folder, copy_folder, host::Host, run, wait_for},
+    support::{
+        Finished, Folder, copy_folder,
+        host::Host,
+        machine, run,
+        system::{Instant, thread},
+        try_request, wait_for,
+    },
 };
 
 scenarios![
     image_starts_again_from_the_leader: 0..12,
+    booted_image_confirms_no_write_before_the_others_reach_it: 0..4,
+    only_voter_holds_only_writes_and_only_after_a_boot,
     image_that_has_run_alone_starts_again: 0..2,
     server_without_a_quorum_refuses_the_image: 0..2,
     image_with_bootstrap_creates_no_second_datacenter,
@@ -147,9 +155,48 @@ fn image_starts_again_from_the_leader() {
     }
     ash.wait_for_name(WEB, &[&scene.oak, &scene.elm, &scene.yew, &ash]);
 
-    let printed =
-        scene.oak.run(&["reset", "-yes", &format!("-dir={}", scene.oak.folder.display())]).success();
+    let printed = scene
+        .oak
+        .run(&["reset", "-yes", "-keep-backups", &format!("-dir={}", scene.oak.folder.display())])
+        .success();
     assert!(!printed.contains("Moved") && logs_aside(&scene.oak) == 0, "{printed}");
+}
+
+/// Starts an agent, and returns the first response to a write, with the time from the first response to a read.
+fn first_write(site: &mut Site, token: &str) -> (bool, Duration) {
+    site.agent = None;
+    let command = &mut site.command(&["agent", &format!("-config-dir={}", site.folder.display())]);
+    site.agent = Some(crate::support::Process::start(command));
+    let send = |method, key| {
+        try_request((site.address, 8500).into(), method, &format!("/v1/kv/{key}?token={token}"), "")
+    };
+    while send("GET", "none").is_err() {
+        thread::park_timeout(Duration::from_millis(5));
+    }
+    let start = Instant::now();
+    (send("PUT", "first").is_ok_and(|(status, _)| status == 200), start.elapsed())
+}
+
+fn booted_image_confirms_no_write_before_the_others_reach_it() {
+    let mut scene = Scene::new(Past { has_admitted_others: seed() % 2 == 1, restarts: false });
+    sleep(30);
+    machine(&scene.oak.address.to_string()).disk.boot();
+    let (is_confirmed, _) = first_write(&mut scene.oak, &scene.admin);
+    scene.assert_healed();
+    let is_stored = scene.elm.request(&scene.admin, "GET", "/v1/kv/first", "").0 == 200;
+    assert!(is_stored || !is_confirmed, "a confirmed write is lost");
+}
+
+fn only_voter_holds_only_writes_and_only_after_a_boot() {
+    let mut oak = Site::joined("oak", &[]);
+    let admin = oak.token("admin");
+    for has_booted in [false, true, false] {
+        if has_booted {
+            machine(&oak.address.to_string()).disk.boot();
+        }
+        let (is_confirmed, time) = first_write(&mut oak, &admin);
+        assert!(is_confirmed && (time > Duration::from_millis(500)) == has_booted, "{time:?}");
+    }
 }
 
 /// The term of the image is equal to that of the leader, or higher.
