@@ -237,6 +237,7 @@ impl Shared {
         spawn_until(tasks, stop, undo.start(&server));
         let http = self.settings.http.clone();
         let numbers = Arc::new(backup::Numbers::open(&server, cluster.members(), self.data_dir.as_deref()));
+        spawn_until(tasks, stop, backup::announce_oldest(backups.clone(), self.membership.pool.clone()));
         spawn_until(tasks, stop, numbers.clone().run(backups.clone(), self.membership.pool.clone()));
         spawn_until(
             tasks,

@@ -8,9 +8,11 @@
 //! ```
 
 mod folder;
+mod inventory;
 mod memory;
 mod name;
 mod number;
+mod oldest;
 mod schedule;
 mod state;
 mod undo;
@@ -18,7 +20,10 @@ mod undo_folder;
 mod undo_queue;
 mod upload;
 
+pub use inventory::SavedFile;
+pub use name::Series;
 pub use number::Numbers;
+pub use oldest::{OLDEST_TAG, announce as announce_oldest};
 pub use schedule::Schedule;
 pub use state::Backups;
 pub use undo::Undo;

@@ -16,6 +16,7 @@ use crate::{
     client::{Client, Request},
     output::{print_error, report},
 };
+use lictor_agent::backup::OLDEST_TAG;
 use lictor_api::http::status::Member;
 use lictor_cluster::{EndsQuorum, Exit, Voter, may_go};
 use lictor_config::Config;
@@ -35,8 +36,12 @@ pub enum Departure {
         servers: Servers,
         /// Whether this server must leave Raft before its data may be deleted.
         needs_removal: bool,
+        /// Whether this is the only server of its datacenter.
+        is_only_server: bool,
         /// Whether this is the only server of the primary datacenter, so that no other one can end its token.
         is_last_server: bool,
+        /// Time of the oldest backup that another running server has, in seconds since 1970.
+        oldest_backup_elsewhere: Option<i64>,
     },
 }
 
@@ -76,6 +81,8 @@ pub async fn plan_departure(layout: &Layout, config: &Config, is_forced: bool) -
     let is_own = |member: &&Member| member.name.eq_ignore_ascii_case(&config.node_name);
     let all_servers = members.iter().flatten().filter(|member| member.is_server());
     let others = all_servers.filter(|member| !is_own(member) && member.status() == "alive");
+    let oldest_backup_elsewhere =
+        others.clone().filter_map(|server| server.tag(OLDEST_TAG).parse().ok()).min();
     let servers = Servers::new(config, &layout.data, others.filter_map(rpc_address).collect())?;
 
     // While no agent runs here, any that responds under this name is another one.
@@ -102,12 +109,14 @@ pub async fn plan_departure(layout: &Layout, config: &Config, is_forced: bool) -
     let is_only_peer = async || {
         read::<Vec<SocketAddr>>(&client, "/v1/status/peers").await.is_ok_and(|peers| peers.len() == 1)
     };
-    let is_last_server = config.server && is_primary && is_alone && is_only_peer().await;
+    let is_only_server = config.server && is_alone && is_only_peer().await;
     Ok(Departure::Planned {
         agent: (needs_removal || members.is_some()).then(|| client.into()),
         servers,
         needs_removal,
-        is_last_server,
+        is_only_server,
+        is_last_server: is_only_server && is_primary,
+        oldest_backup_elsewhere,
     })
 }
 

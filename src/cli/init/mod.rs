@@ -11,6 +11,7 @@ mod host_state;
 mod https;
 pub mod journal;
 pub mod layout;
+mod left_backups;
 pub mod permissions;
 mod reach;
 pub mod rejoin;

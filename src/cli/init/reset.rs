@@ -14,6 +14,7 @@ use super::{
         ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_KEY, HOST_TOKEN, HTTPS, KEYS, KNOWN, Layout, OWN_CONFIG,
         SECRETS, is_in_data_dir, volume,
     },
+    left_backups::{BackupDecision, BackupFlags, LeftBackups},
     setup::entries,
     unit,
 };
@@ -43,6 +44,8 @@ pub struct Reset {
     /// change only the files of this host, for example on a copy of a disk that has not met its original
     #[arg(long)]
     local: bool,
+    #[command(flatten)]
+    backups: BackupFlags,
     /// the directory of `lictor init -dir`
     #[arg(long, value_name = "DIRECTORY")]
     dir: Option<PathBuf>,
@@ -56,6 +59,7 @@ const AGENT_FILES: &[&str] = &[
     "agent",
     "auto-encrypt",
     "backup-number",
+    "boot-id",
     "checks",
     "copy-seen",
     "datacenter",
@@ -136,8 +140,10 @@ async fn run(mut flags: Reset) -> Result<(), String> {
             layout.file(ADMIN_TOKEN).display()
         ));
     }
+    let backups = LeftBackups::find(&layout.data, config.as_ref());
+    let decision = backups.decide(flags.backups, &departure, !flags.yes).await?;
     if !flags.yes {
-        confirm(&layout, &departure)?;
+        confirm(&layout, &departure, decision)?;
         // A server may have failed while the question was open.
         if let Departure::Planned { agent: Some(agent), servers, needs_removal: true, .. } = &departure
             && let Some(config) = &config
@@ -173,21 +179,28 @@ async fn run(mut flags: Reset) -> Result<(), String> {
         (Departure::Planned { .. }, None) => {}
     }
     cert::remove_all(&layout.config).await?;
-    let backups = config.and_then(|config| config.agent.reloadable.backup).map(|backup| backup.directory);
-    remove_data(data_dir, &layout, backups.as_deref())?;
+    backups.carry_out(decision, &departure).await?;
+    let configured = config.and_then(|config| config.agent.reloadable.backup).map(|backup| backup.directory);
+    remove_data(data_dir, &layout, configured.as_deref())?;
+    backups.list_kept();
     if has_unit {
         unit::remove().await?;
     }
     remove_config(&layout)
 }
 
-fn confirm(layout: &Layout, departure: &Departure) -> Result<(), String> {
+fn confirm(layout: &Layout, departure: &Departure, decision: BackupDecision) -> Result<(), String> {
+    let kept = if decision == BackupDecision::Keep {
+        "Backups,"
+    } else {
+        "Its own backups of this datacenter are deleted. Other backups,"
+    };
     let start = match departure {
         Departure::Skipped(reason) => format!("Only this host changes: {reason}. It"),
         Departure::Planned { .. } => "This host leaves its datacenter. It".into(),
     };
     print_error(format_args!(
-        "{start} loses its agent, the files of `lictor init` in {}, and its data in {}.\nBackups, admin.token and your own files stay. Type yes to go on:",
+        "{start} loses its agent, the files of `lictor init` in {}, and its data in {}.\n{kept} admin.token and your own files stay. Type yes to go on:",
         layout.config.display(),
         layout.data.display()
     ));
@@ -231,9 +244,6 @@ fn remove_data(data_dir: DataDir, layout: &Layout, configured_backups: Option<&P
     // The directory stays if it has backups, or is a mount point.
     let _is_gone = fs::remove_dir(data_dir.path());
     report(format!("Removed the data in {}.", data_dir.path().display()));
-    if backups.exists() {
-        report(format!("Kept {}. Its snapshots have all secrets of the datacenter.", backups.display()));
-    }
     Ok(())
 }
 

@@ -107,6 +107,15 @@ impl Servers {
         ask_any(&self.addresses, Wait::DIRECT, |server| request.send(&self.connector, server)).await.ok()
     }
 
+    /// Returns the ID of the datacenter, if these servers have a leader.
+    pub async fn identify(&self) -> Option<Uuid> {
+        let request = HostRequest::from(HostAction::Identify { server_port: None });
+        match ask_any(&self.addresses, Wait::HELD, |server| request.send(&self.connector, server)).await {
+            Ok(HostResponse::DatacenterId(id)) => Some(id),
+            _ => None,
+        }
+    }
+
     /// Ends the token and the certificate of this host, and frees its name.
     pub async fn leave(&self) -> Result<(), Unanswered> {
         let request = HostRequest::from(HostAction::Leave { token: self.token.clone() });

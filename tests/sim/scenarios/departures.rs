@@ -39,7 +39,12 @@ fn three_servers() -> [Site; 3] {
 }
 
 fn start_reset(site: &Site) -> Process {
-    Process::start(&mut site.command(&["reset", "-yes", &format!("-dir={}", site.folder.display())]))
+    Process::start(&mut site.command(&[
+        "reset",
+        "-yes",
+        "-delete-backups",
+        &format!("-dir={}", site.folder.display()),
+    ]))
 }
 
 /// Lets two servers lose their leader. They elect one again when the links are healed.

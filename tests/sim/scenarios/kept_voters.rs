@@ -61,7 +61,7 @@ fn replacement_takes_the_place_of_a_dead_voter() {
 fn dead_voter_counts_until_an_operator_takes_it_out() {
     let [oak, elm, yew] = with_dead_voter();
     let reset = |site: &Site, flag: &str| {
-        site.run(&["reset", "-yes", flag, &format!("-dir={}", site.folder.display())])
+        site.run(&["reset", "-yes", "-delete-backups", flag, &format!("-dir={}", site.folder.display())])
     };
     for refused in [oak.run(&["remove", "elm"]), reset(&elm, "-force=false")] {
         assert!(!refused.is_success() && refused.stderr.contains("no quorum"), "{}", refused.text());

@@ -66,6 +66,7 @@ mod removals;
 mod repairs;
 mod repeated_setup;
 mod replicas;
+mod reset_backups;
 mod restarts;
 mod restores;
 mod rotation;
@@ -158,6 +159,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     repeated_setup::SCENARIOS,
     replicas::SCENARIOS,
     restores::SCENARIOS,
+    reset_backups::SCENARIOS,
     restarts::SCENARIOS,
     servers::SCENARIOS,
     sessions::SCENARIOS,

@@ -181,7 +181,7 @@ fn only_server_is_replaced_during_a_cut() {
     let invitation = oak.invite(&["-datacenter=dc2", "-server"]);
     isolate(&[&oak]);
     let fen = add_leader(&far, &invitation);
-    reset(&far, &["-yes"]).success();
+    reset(&far, &["-yes", "-delete-backups"]).success();
     drop(far);
     wait_for_name(&fen, WEB_IN_DC2, &[&fen]);
     links().heal();

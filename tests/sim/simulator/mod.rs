@@ -198,6 +198,9 @@ impl sim::World for World {
     }
 
     fn read_line(&self) -> String {
-        current().input.clone()
+        let program = current();
+        let mut input = program.input.lock().unwrap();
+        let end = input.find('\n').map_or(input.len(), |at| at + 1);
+        input.drain(..end).collect()
     }
 }

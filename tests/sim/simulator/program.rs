@@ -31,7 +31,7 @@ pub struct Program {
     /// Its name in the common log.
     pub name: String,
     pub variables: BTreeMap<String, String>,
-    pub input: String,
+    pub input: Mutex<String>,
     /// The level of its log, unless it is INFO.
     pub level: Option<tracing::Level>,
     pub disk: Arc<Disk>,

@@ -99,7 +99,7 @@ impl Process {
             level,
             name,
             variables,
-            input: input.into(),
+            input: Mutex::new(input.into()),
             disk,
             clock,
             host_address: address,
