@@ -133,6 +133,7 @@ fn host_moves_with_the_status_of_its_checks_and_no_failed_attempt_spends_the_inv
         "{}",
         plain.text()
     );
+    refuses(init(&["-node=ash"]).text(), "the catalog would lose its services");
     refuses(start().text(), "would replace its values: encrypt.");
     etc.write("consul.d/x.hcl", r#"auto_encrypt { tls = true } ca_file = "ca.pem""#);
     refuses(start().text(), "would replace its values: encrypt, auto_encrypt.tls.");

@@ -39,15 +39,26 @@ pub struct ConsulAgent {
 /// Time after which a port of Consul that does not respond counts as closed.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
 
-/// Warns if a host without `-from-consul` has a client agent of Consul, whose services the catalog will lose.
-pub fn warn_if_present(layout: &Layout) {
+/// Checks that a host without `-from-consul` does not replace its client agent of Consul, whose services the catalog would lose.
+pub fn check_absent(layout: &Layout, node: &str) -> Result<(), String> {
     let paths = [layout.config.with_file_name("consul.d").display().to_string()];
-    if consul_files::exist(&paths) && !consul_files::read(&paths).is_ok_and(|files| files.config.server) {
-        let [path] = paths;
-        print_error(format_args!(
-            "Warning: this host starts without the services of its agent of Consul, and the catalog loses them. To keep them, run `lictor reset`, and use a new invitation with `-from-consul {path}`."
-        ));
+    if !consul_files::exist(&paths) {
+        return Ok(());
     }
+    let [path] = &paths;
+    match consul_files::read(&paths).map(|files| files.config) {
+        Ok(config) if config.server => {}
+        Ok(config) if config.consul_dir.is_some() && config.node_name.eq_ignore_ascii_case(node) => {
+            return Err(format!(
+                "this host would replace its agent of Consul, and the catalog would lose its services. Add `-from-consul {path}` to keep them, or move that directory away"
+            ));
+        }
+        // Flags may give that agent its name and its data.
+        _ => print_error(format_args!(
+            "Warning: this host starts without the services of its agent of Consul. To keep them, run `lictor reset`, and use a new invitation with `-from-consul {path}`."
+        )),
+    }
+    Ok(())
 }
 
 impl ConsulAgent {

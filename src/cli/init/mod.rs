@@ -118,7 +118,9 @@ async fn run(flags: &Init) -> Result<Summary, Failure> {
             (Origin::Invited(line), Some(consul)) => {
                 consul.check(line, &setup.layout).await.map_err(failed)?
             }
-            (Origin::Invited(_), None) => consul::warn_if_present(&setup.layout),
+            (Origin::Invited(_), None) => {
+                consul::check_absent(&setup.layout, &setup.own.node).map_err(failed)?
+            }
             _ => {}
         }
         if connects_dns {
@@ -192,11 +194,8 @@ async fn check_origin(setup: &Setup, flags: &Init, is_new: bool) -> Result<(), S
             Err("-join: found no invitation; expected one from `lictor init -`, -invitation-file or LICTOR_INVITATION"
                 .into())
         }
-        (Origin::First { datacenter, .. }, true) if at_start::is_variable_empty() => {
-            print_error(format_args!(
-                "Warning: LICTOR_INVITATION is empty, so this host creates a new datacenter {datacenter}. With -join, that is an error."
-            ));
-            Ok(())
+        (Origin::First { .. }, true) if at_start::is_variable_empty() => {
+            Err("LICTOR_INVITATION is empty; expected an invitation. To create a new datacenter, unset the variable".into())
         }
         _ => Ok(()),
     }

@@ -115,8 +115,8 @@ fn init_waits_for_servers_that_start_later() {
 fn missing_invitation_creates_no_datacenter_silently() {
     let oak = Site::new("oak");
     assert_fails(run(oak.init(&["-join"]).env("LICTOR_INVITATION", "")), "found no invitation");
+    assert_fails(run(oak.init(&[]).env("LICTOR_INVITATION", "")), "LICTOR_INVITATION is empty");
     assert_eq!(fs::read_dir(&oak.folder).unwrap().count(), 0);
-    assert!(run(oak.init(&[]).env("LICTOR_INVITATION", "")).success().contains("LICTOR_INVITATION is empty"));
 }
 
 fn own_settings_cannot_replace_those_of_an_invitation() {
