@@ -110,9 +110,10 @@ fn agent_takes_over_the_directory_of_consul_once_and_consul_can_return() {
 
     host.put_ok("/v1/agent/service/deregister/Web-1", "");
     start(&mut host);
-    // The list is empty until a server has resolved the default token.
-    let services = || Some(host.get("/v1/agent/services")).filter(|all| *all != json!({}));
-    let services = wait_for("the services", services, || host.log());
+    // The list is refused until a server has resolved the default token. It is never empty.
+    let list = || Some(host.request("GET", "/v1/agent/services", "")).filter(|(status, _)| *status != 403);
+    let (_, body) = wait_for("the services", list, || host.log());
+    let services: Value = serde_json::from_str(&body).expect(&body);
     assert_eq!(Vec::from_iter(services.as_object().unwrap().keys()), ["db"]);
     server.wait_for_answers("db.service.consul.", RecordType::A, &["A 192.0.2.2"]);
 
