@@ -16,6 +16,7 @@ use crate::{
 scenarios![
     rotation_replaces_all_secrets_without_a_pause,
     client_agent_reports_by_gossip_only_if_it_misses_the_leader,
+    client_agent_that_misses_the_end_of_a_rotation_reports_nothing,
     hosts_of_a_fleet_fetch_the_key_before_their_certificates,
     rotation_keeps_hosts_that_cannot_connect_for_a_minute,
     privileged_tokens_and_auth_methods_end_unless_they_are_kept,
@@ -167,11 +168,7 @@ fn client_agent_reports_by_gossip_only_if_it_misses_the_leader() {
     let [oak, elm, _yew] = servers();
     let [ash, ivy] = ["ash", "ivy"].map(|name| Site::joined(name, &[&oak.invite(&[])]));
     let user = oak.token_with(r#"node_prefix "" { policy = "read" }"#);
-    let has_tag = |site: &Site| {
-        let members = get(&oak, &user, "/v1/agent/members");
-        let member = members.as_array().unwrap().iter().find(|member| member["Name"] == site.name);
-        member.unwrap()["Tags"]["lictor_secrets"].is_string()
-    };
+    let has_tag = |site: &Site| reports_by_gossip(&oak, &user, site);
     sleep(15);
     links().cut_off(ivy.address, &[oak.address]);
     links().cut_off(ash.address, &[elm.address]);
@@ -185,6 +182,33 @@ fn client_agent_reports_by_gossip_only_if_it_misses_the_leader() {
     assert!(command.has_ended(), "the leader waits for a report");
     command.finish(DEADLINE).success();
     assert!(used_gossip && !has_tag(&ivy));
+}
+
+/// At the end, the followers no longer say that they need no reports.
+fn client_agent_that_misses_the_end_of_a_rotation_reports_nothing() {
+    let [oak, _elm, _yew] = servers();
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    let user = oak.token_with(r#"node_prefix "" { policy = "read" }"#);
+    sleep(15);
+    let mut command = Process::start(&mut oak.command(&["rotate", "-yes"]));
+    assert!(poll(10 * DEADLINE, &mut || ash.log().contains("step=Drop")));
+    while !oak.log().contains("step=Done") {
+        assert!(!command.has_ended());
+        thread::park_timeout(Duration::from_millis(1));
+    }
+    links().without_new_connections.extend([8300, 8301].map(|port| (ash.address.into(), port)));
+    command.finish(DEADLINE).success();
+    for _ in 0..20 {
+        assert!(!reports_by_gossip(&oak, &user, &ash));
+        sleep(1);
+    }
+    assert!(!ash.log().contains("step=Done"));
+}
+
+fn reports_by_gossip(server: &Site, token: &str, host: &Site) -> bool {
+    let members = get(server, token, "/v1/agent/members");
+    let member = members.as_array().unwrap().iter().find(|member| member["Name"] == host.name);
+    member.unwrap()["Tags"]["lictor_secrets"].is_string()
 }
 
 fn hosts_of_a_fleet_fetch_the_key_before_their_certificates() {

@@ -47,7 +47,7 @@ async fn report_to_servers(fetcher: &Fetcher, number: u64, has_tag: bool) {
     let mut confirmed = BTreeSet::new();
     let mut retries = 0;
     loop {
-        let current = recipients(fetcher);
+        let current = recipients(fetcher, number);
         confirmed.retain(|server| current.contains(server));
         let missing = Vec::from_iter(current.difference(&confirmed).copied());
         let results =
@@ -59,7 +59,7 @@ async fn report_to_servers(fetcher: &Fetcher, number: u64, has_tag: bool) {
         let members = cluster.member_count();
         let reporters = || cluster.members().borrow().values().filter(|member| has_report(member)).count();
         // A silent server may have announced meanwhile that it needs no report.
-        let pause = if (&current - &confirmed).is_disjoint(&recipients(fetcher)) {
+        let pause = if (&current - &confirmed).is_disjoint(&recipients(fetcher, number)) {
             // All hosts see a new leader at the same time.
             STEADY + cluster.rpc().spread()
         } else if has_tag || may_use_gossip(fastrand::usize(..members.max(1)), reporters) {
@@ -72,9 +72,13 @@ async fn report_to_servers(fetcher: &Fetcher, number: u64, has_tag: bool) {
     }
 }
 
-/// Returns the servers that need reports, each with its generation, because a server forgets them when it restarts.
-fn recipients(fetcher: &Fetcher) -> BTreeSet<(SocketAddr, u64)> {
-    let servers = fetcher.living_servers().filter(|server| server.tag(FOLLOWER_TAG).is_none());
+/// Returns the servers that need a report of this number, each with its generation, because a server forgets reports when it
+/// restarts.
+fn recipients(fetcher: &Fetcher, number: u64) -> BTreeSet<(SocketAddr, u64)> {
+    let has_moved_on =
+        |server: &Member| Progress::of(server).is_some_and(|progress| progress.number > number);
+    let servers =
+        fetcher.living_servers().filter(|server| server.tag(FOLLOWER_TAG).is_none() && !has_moved_on(server));
     servers.filter_map(|server| Some((server.rpc_address()?, server.generation))).collect()
 }
 
