@@ -18,7 +18,7 @@ use std::{
 };
 
 use lictor_agent::{Activation, Agent, Resources};
-use lictor_cluster::{data_dir::DataDir, local::node_id};
+use lictor_cluster::data_dir::DataDir;
 use lictor_config::{Config, load, parse_flags};
 use lictor_dns::Counters;
 use lictor_gossip::LightPools;
@@ -28,6 +28,7 @@ use lictor_io::{
     telemetry::Monitor,
     threads::ReservedThread,
 };
+use lictor_local::node_id;
 use tokio::{
     runtime::Builder,
     time::{Instant, sleep, sleep_until},

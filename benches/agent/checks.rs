@@ -19,7 +19,7 @@ use bytes::Bytes;
 use hyper::{HeaderMap, Request, Response};
 use lictor_catalog::{Catalog, Status, Subscribe, Subscription, Topic, syntax::DurationText};
 use lictor_check::{CheckSpec, CheckUpdate, Runner, Settings};
-use lictor_cluster::local::{Local, Source};
+use lictor_local::{Local, Source};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::mpsc,

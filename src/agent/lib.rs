@@ -1,5 +1,5 @@
 //! Starts, connects, reloads and stops the parts of an agent: the servers for DNS, HTTP and RPC, the connection to the
-//! datacenter ([`lictor_cluster`]), the registrations ([`lictor_cluster::local`]), and the membership in the gossip pool.
+//! datacenter ([`lictor_cluster`]), the registrations ([`lictor_local`]), and the membership in the gossip pool.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
@@ -36,12 +36,7 @@ use lictor_admission::host::{Joins, Keeper, standing::Objection};
 use lictor_api::audit::AuditLog;
 use lictor_catalog::Subscribe;
 use lictor_check::Runner;
-use lictor_cluster::local::Cause;
-use lictor_cluster::{
-    ClusterTasks, Identity,
-    data_dir::DataDir,
-    local::{self, Local, Registrations},
-};
+use lictor_cluster::{ClusterTasks, Identity, data_dir::DataDir};
 use lictor_config::agent::Settings;
 use lictor_io::{
     clock,
@@ -50,6 +45,7 @@ use lictor_io::{
     task::{SpawnBoxed, spawn_until},
     telemetry::Telemetry,
 };
+use lictor_local::{Cause, Local, Registrations};
 use lictor_mesh::{Mesh, xds::Xds};
 use open::{STOP_LIMIT, configure_cluster, open_cluster, read_seed, secure_rpc};
 use shared::{LiveSettings, Metrics, Shared};
@@ -193,7 +189,7 @@ impl Agent {
         let is_permanent = settings.is_permanent
             && keeper.as_ref().is_some_and(|keeper| keeper.is_ephemeral() != Some(true));
         if let Some(data_dir) = state_dir.filter(|_| is_permanent) {
-            local.set_past(local::read_past(data_dir));
+            local.set_past(lictor_local::read_past(data_dir));
         }
         local.set_sidecar_ports(settings.sidecar_ports.clone());
         local.reload(take(&mut reloadable.services), take(&mut reloadable.checks));
@@ -252,11 +248,15 @@ impl Agent {
         shared.registrations.set(reloadable.local, &reloadable.node_meta, Cause::default());
         let storage_thread = shared.registrations.start(storage_files);
         let Shared { registrations, membership, .. } = &*shared;
-        tasks.spawn_boxed(local::process_check_results(registrations.clone(), results_queue, stop.clone()));
-        let sync = local::run(registrations.clone(), membership.leave_started.clone(), stop.clone());
+        tasks.spawn_boxed(lictor_local::process_check_results(
+            registrations.clone(),
+            results_queue,
+            stop.clone(),
+        ));
+        let sync = lictor_local::run(registrations.clone(), membership.leave_started.clone(), stop.clone());
         shared.spawn_with_token(sync, &mut tasks, &stop);
         if settings.watches_listeners && is_full {
-            spawn_until(&mut tasks, &stop, local::watch_listeners(registrations.clone()));
+            spawn_until(&mut tasks, &stop, lictor_local::watch_listeners(registrations.clone()));
         }
         shared.stay_present(&mut tasks, &stop);
         spawn_until(&mut tasks, &stop, host::standing::follow(shared.clone()));

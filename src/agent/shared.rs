@@ -28,10 +28,7 @@ use lictor_admission::services::records::{ROTATION_WAIT, Records};
 use lictor_api::{audit::AuditLog, http};
 use lictor_catalog::Rotation;
 use lictor_check as check;
-use lictor_cluster::{
-    Cluster,
-    local::{Cause, Registrations},
-};
+use lictor_cluster::Cluster;
 use lictor_config::agent::Reloadable;
 use lictor_dns as dns;
 use lictor_io::{
@@ -41,6 +38,7 @@ use lictor_io::{
     supervisor::Job,
     telemetry::{Monitor, Telemetry},
 };
+use lictor_local::{Cause, Registrations};
 use lictor_mesh::{Mesh, xds::Xds};
 use lictor_rpc as rpc;
 use lictor_sources::kubernetes;

@@ -23,7 +23,7 @@ pub(crate) fn is_claimed_by(entry: &NodeEntry, id: Option<Uuid>, address: IpAddr
 }
 
 /// Returns whether the host of a node has shut down in order, and its agent has not returned yet.
-pub(crate) fn is_shut_down(entry: &NodeEntry) -> bool {
+pub fn is_shut_down(entry: &NodeEntry) -> bool {
     entry.checks().iter().any(|check| *check.id == *HOST_SHUTDOWN)
 }
 

@@ -44,7 +44,7 @@ impl Cluster {
     }
 
     /// Returns the IDs of the checks on which the sessions of this agent's node depend. `None` if no server names them.
-    pub(crate) async fn own_session_checks(&self) -> Option<Vec<Text>> {
+    pub async fn own_session_checks(&self) -> Option<Vec<Text>> {
         let node = &self.identity.node_name;
         match self.raft() {
             Some(raft) => Some(raft.catalog().session_checks(node)),
@@ -170,7 +170,7 @@ impl Cluster {
 
     /// Leaves instances of this agent out of its own DNS responses, whatever the catalog says. `ids` replaces those of
     /// the last call.
-    pub(crate) fn leave_out(&self, ids: BTreeSet<Key>) {
+    pub fn leave_out(&self, ids: BTreeSet<Key>) {
         match &self.role {
             Role::Server(server) => server.leave_out(ids),
             Role::Client(client) => client.replica().leave_out(ids),

@@ -30,7 +30,6 @@ mod identity;
 pub mod join;
 mod known_servers;
 mod leader;
-pub mod local;
 mod mesh;
 mod mesh_settings;
 mod open;
@@ -55,7 +54,10 @@ pub mod watch;
 mod write_error;
 mod write_events;
 
-pub use client::{ClientAgent, node_cache::NodeCache};
+pub use client::{
+    ClientAgent,
+    node_cache::{NodeCache, read_node},
+};
 pub use clock::{now, unix_nanos};
 pub use datacenters::probes::probe_datacenters;
 pub use datacenters::{
@@ -86,6 +88,7 @@ pub use state::Cluster;
 pub use tokens::{
     acls::{AclSettings, Acls, DownPolicy, Resolution},
     agent::{AgentSecrets, AgentTokens},
+    dns::DnsToken,
     purpose::TokenPurpose,
     resolver::TokenScope,
     saved::{SAVED_TOKENS_FILE, parse as parse_saved_tokens},

@@ -10,7 +10,7 @@ use lictor_api::{audit, http};
 use lictor_catalog::{Autopilot, Network};
 use lictor_check::{self as check, Definition, ServiceDefinition};
 use lictor_cluster::{
-    AclSettings, AgentSecrets, MassFailure, MeshSettings, ReplicaLimits, join::JoinSettings, local,
+    AclSettings, AgentSecrets, MassFailure, MeshSettings, ReplicaLimits, join::JoinSettings,
 };
 use lictor_dns as dns;
 use lictor_gossip::{self as gossip, Tags, Timing};
@@ -29,7 +29,7 @@ pub struct Reloadable {
     pub node_meta: Vec<(String, String)>,
     pub services: Vec<ServiceDefinition>,
     pub checks: Vec<Definition>,
-    pub local: local::Settings,
+    pub local: lictor_local::Settings,
     /// Settings of the metrics. A reload changes only the filter.
     pub telemetry: telemetry::Settings,
     /// The tokens that this agent uses.

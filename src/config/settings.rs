@@ -30,7 +30,7 @@ use crate::agent;
 use lictor_api::http;
 use lictor_catalog::{Network, check_meta, syntax::Member};
 use lictor_check as check;
-use lictor_cluster::{MassFailure, MeshSettings, ReplicaLimits, local};
+use lictor_cluster::{MassFailure, MeshSettings, ReplicaLimits};
 use lictor_dns as dns;
 use lictor_io::{net, plain_text::display_io_error};
 
@@ -84,7 +84,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
             node_meta: read_node_meta(&mut top),
             services: Vec::new(),
             checks: Vec::new(),
-            local: local::Settings {
+            local: lictor_local::Settings {
                 check_update_interval: top
                     .duration("check_update_interval")
                     .unwrap_or(Duration::from_secs(300)),
@@ -239,7 +239,7 @@ fn read_ports(top: &mut Fields, [grpc, grpc_tls]: [grpc::Port; 2], https: Option
         server: 8300,
         serf_lan: 8301,
         serf_wan: Some(8302),
-        sidecars: Some(local::SIDECAR_PORTS),
+        sidecars: Some(lictor_local::SIDECAR_PORTS),
     };
     let Some(mut block) = top.block("ports") else { return ports };
     for (key, port) in [

@@ -13,8 +13,9 @@ use super::{
     subject::{Kind, Subject},
 };
 use lictor_catalog::{Secret, Service};
-use lictor_cluster::{AgentTokens, local::Registrations};
+use lictor_cluster::AgentTokens;
 use lictor_io::{backoff::Backoff, task::SpawnBoxed};
+use lictor_local::Registrations;
 
 /// Pauses after a subject could not be read.
 const RETRY: Backoff =

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use lictor_catalog::{Check, Key, Service};
-use lictor_cluster::local::Copied;
+use lictor_local::Copied;
 
 /// Instances by their ID in lower case.
 pub type Instances = BTreeMap<Key, Copied>;

@@ -8,13 +8,14 @@ use std::{
 use tokio::time::sleep;
 
 use crate::gossip::health_reports::{Receiver, is_cut_off};
-use lictor_cluster::{Cluster, local::Registrations, now};
+use lictor_cluster::{Cluster, now};
 use lictor_dns::{CatalogState, Published};
 use lictor_gossip::Pool;
 use lictor_io::{
     health_timers::{DOUBT_DELAY, EVIDENCE_INTERVAL, WRITE_WAIT},
     problems::Code,
 };
+use lictor_local::Registrations;
 use lictor_raft::Raft;
 
 /// Pause after changes of members that do not concern the DNS server.

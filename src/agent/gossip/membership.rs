@@ -21,16 +21,14 @@ use crate::{history::History, sockets::port_conflict};
 use lictor_admission::host::Keeper;
 use lictor_api::http::{self, AgentEvent};
 use lictor_catalog::{Coordinate, NodeCoordinate, Text, Topic, Watcher, fold, syntax::format_duration};
-use lictor_cluster::{
-    COMPATIBLE_VERSION, Cluster, Identity, join::JoinSettings, local::Registrations, now,
-    stored_datacenter_id,
-};
+use lictor_cluster::{COMPATIBLE_VERSION, Cluster, Identity, join::JoinSettings, now, stored_datacenter_id};
 use lictor_config::agent::{PoolSettings, Settings};
 use lictor_gossip::{
     self as gossip, BindError, EndReason, Kind, Members, Pool, StartError, Status, Tags, UserEvent,
 };
 use lictor_io::systemd;
 use lictor_io::telemetry::Counter;
+use lictor_local::Registrations;
 use lictor_raft::Leadership;
 
 /// This agent as a member of the gossip pool, with the user events that it received.

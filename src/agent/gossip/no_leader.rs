@@ -3,13 +3,14 @@
 use std::{sync::Arc, time::Instant};
 
 use super::health_reports::is_cut_off;
-use lictor_cluster::{Cluster, local::Registrations, now};
+use lictor_cluster::{Cluster, now};
 use lictor_gossip::{Member, Pool};
 use lictor_io::{
     driver::{Driver, Run},
     health_timers::OUTAGE_MIN,
     pace::STEADY,
 };
+use lictor_local::Registrations;
 
 /// Sets the tag once an outage has lasted longer than an election, and removes it at its end. Returns only on a client agent.
 pub async fn announce(cluster: Arc<Cluster>, registrations: Arc<Registrations>, pool: Pool) {

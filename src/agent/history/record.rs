@@ -7,8 +7,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{catalog_changes::CatalogChanges, latest::History, server_contact::ServerContact};
 use lictor_api::http::AgentEvent;
 use lictor_catalog::{Topic, Watcher, fold_key};
-use lictor_cluster::{Cluster, local::Registrations};
+use lictor_cluster::Cluster;
 use lictor_io::pace::RAPID;
+use lictor_local::Registrations;
 use lictor_raft::{Leadership, Raft};
 
 /// Minimum time between two comparisons of the catalog. Changes in between are collected.

@@ -13,9 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{gossip::health_reports::is_cut_off, shared::Shared};
 use lictor_catalog::fold;
-use lictor_cluster::local::{Cause, SPREAD_TIME};
 use lictor_gossip::Presence;
 use lictor_io::clock::next_round;
+use lictor_local::{Cause, SPREAD_TIME};
 
 /// How far a host is on its way down.
 #[derive(Default)]

@@ -14,9 +14,9 @@ use lictor_api::http::{
     Member, Pending, UndoState, WatchTest,
 };
 use lictor_catalog::{Coordinate, Subscribe, Text, View};
-use lictor_cluster::local::Cause;
 use lictor_gossip::Kind;
 use lictor_io::task::spawn_blocking;
+use lictor_local::Cause;
 
 /// Error for requests about the pool between datacenters.
 const NO_WAN: &str =

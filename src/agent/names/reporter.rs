@@ -11,13 +11,14 @@ use super::{
     times::{ROUND, Secs, Stopwatch},
 };
 use lictor_catalog::Text;
-use lictor_cluster::{Cluster, local::Registrations};
+use lictor_cluster::Cluster;
 use lictor_dns::{Counters, ServiceNames, Settings};
 use lictor_io::{
     clock,
     driver::{Driver, Run},
     pace::SLOW,
 };
+use lictor_local::Registrations;
 use lictor_rpc::{CallError, HostNames, NameReport, TimerRemoval};
 
 /// Longest time between two reports of a host whose clients look names up. It grows from 10 s at 400 members to this.

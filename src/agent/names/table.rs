@@ -8,7 +8,7 @@ use super::{
     times::{DAY_SECS, FAILING_SECS, QUIET_SECS, Secs, age},
 };
 use lictor_catalog::{Catalog, ServiceName, Text};
-use lictor_cluster::local::EXPIRED_TIME;
+use lictor_local::EXPIRED_TIME;
 use lictor_rpc::{NameReport, NameUse, SharedNames, TimerRemoval};
 
 /// Maximum number of pairs of a host and a name on a server. Near it, the oldest lookups are forgotten early.

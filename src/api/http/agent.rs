@@ -15,7 +15,7 @@ use super::health_history::HealthHistory;
 use super::listeners::Listeners;
 use super::undo_file::UndoState;
 use lictor_catalog::{Coordinate, Text, View};
-use lictor_cluster::local::Cause;
+use lictor_local::Cause;
 
 /// The result of an operation of an agent. Implementations of [`Agent`] ensure that it completes.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

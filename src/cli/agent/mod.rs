@@ -34,7 +34,7 @@ use super::{
 use lictor_admission::host::standing::Objection;
 use lictor_agent::{Activation, Agent, Configured, Resources};
 use lictor_api::http::decode_service;
-use lictor_cluster::{data_dir::DataDir, local::node_id};
+use lictor_cluster::data_dir::DataDir;
 use lictor_config::{Config, Flags, Watch, agent::Reloadable, file_states, load};
 use lictor_consul::data_dir as consul_dir;
 use lictor_io::{
@@ -44,6 +44,7 @@ use lictor_io::{
     task::{block_on, spawn_blocking},
     telemetry::Monitor,
 };
+use lictor_local::node_id;
 
 pub fn run(mut flags: Flags) -> Outcome {
     disable_huge_pages();

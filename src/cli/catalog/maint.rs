@@ -20,12 +20,12 @@ use crate::{
     output::{print, value_text},
 };
 use lictor_catalog::{HOST_SHUTDOWN, NODE_MAINTENANCE, SERVICE_MAINTENANCE, Service, Text};
-use lictor_cluster::local::SPREAD_TIME;
 use lictor_dns::ServiceTtl;
 use lictor_io::{
     pace::{MODERATE, QUICK, wait_until},
     telemetry::escape_controls,
 };
+use lictor_local::SPREAD_TIME;
 
 #[derive(Args)]
 pub struct Maint {

@@ -14,7 +14,7 @@ use super::layout::{Layout, stored_secrets};
 use crate::client::Client;
 use lictor_admission::host::{Stored, stored_servers};
 use lictor_catalog::Secret;
-use lictor_cluster::{TokenPurpose, local::node_id};
+use lictor_cluster::TokenPurpose;
 use lictor_config::Config;
 use lictor_io::{
     net::{
@@ -23,6 +23,7 @@ use lictor_io::{
     },
     pace::{MODERATE, wait_until},
 };
+use lictor_local::node_id;
 use lictor_rpc::{
     AgentTls, Connector, HostAction, HostRequest, HostResponse, Standing, Unanswered, Wait, ask_all, ask_any,
 };

@@ -10,8 +10,9 @@ use crate::{
     output::print,
 };
 use lictor_catalog::{Catalog, Table};
-use lictor_cluster::{data_dir::DataDir, local::node_id};
+use lictor_cluster::data_dir::DataDir;
 use lictor_io::host;
+use lictor_local::node_id;
 use lictor_raft::{Peer, Recovery};
 
 #[derive(Args)]

@@ -255,7 +255,7 @@ impl Replica {
     }
 
     /// Returns the maximum size of this replica in memory. 0 if it is turned off.
-    pub(crate) fn bytes_max(&self) -> u64 {
+    pub fn bytes_max(&self) -> u64 {
         self.0.settings.bytes_max
     }
 

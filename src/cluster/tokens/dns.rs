@@ -48,12 +48,12 @@ pub fn valid_elsewhere(catalog: &Catalog, secret: Secret) -> Secret {
 
 impl DnsToken {
     /// Returns the job of a loop that notices if this token is invalid.
-    pub(crate) fn job(&self, supervisor: &Supervisor) -> Job {
+    pub fn job(&self, supervisor: &Supervisor) -> Job {
         supervisor.job(Code::DnsTokenRejected)
     }
 
     /// Describes a rejection for that job.
-    pub(crate) fn cause(&self, error: &dyn Display) -> String {
+    pub fn cause(&self, error: &dyn Display) -> String {
         format!("acl.tokens.{}: {error}", self.config_key())
     }
 

@@ -16,7 +16,7 @@ use lictor_catalog::{
 use lictor_check::{
     CheckKeys, CheckSpec, Definition, Invalid, Kind as CheckKind, ServiceDefinition, ServiceKeys, ServiceSpec,
 };
-use lictor_cluster::local::SIDECAR_PORTS;
+use lictor_local::SIDECAR_PORTS;
 
 /// The valid definitions of all files. If an ID is repeated, its last definition counts.
 #[derive(Default)]

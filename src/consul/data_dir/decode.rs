@@ -15,7 +15,7 @@ use lictor_catalog::{
     syntax::{DurationText, decode::Object},
 };
 use lictor_check::{CheckKeys, CheckSpec, Definition};
-use lictor_cluster::local::{PersistedEntry, RegisteredService, TtlState};
+use lictor_local::{PersistedEntry, RegisteredService, TtlState};
 
 /// The contents of the files that were added so far.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 
 use super::decode::Registrations;
 use crate::DecodeService;
-use lictor_cluster::local::{Local, PersistedEntry};
+use lictor_local::{Local, PersistedEntry};
 
 /// Returns whether the input is a valid file of any kind. An agent must be able to restore what was read.
 pub fn file(bytes: &[u8], decode_service: DecodeService) -> bool {

@@ -16,10 +16,7 @@ use std::{
 
 use crate::DecodeService;
 use decode::{Registrations, node_id};
-use lictor_cluster::{
-    data_dir::{FORMAT_FILE, LOCK_FILE},
-    local,
-};
+use lictor_cluster::data_dir::{FORMAT_FILE, LOCK_FILE};
 use lictor_io::atomic_file::{self, with_path};
 
 /// The subdirectory with the files of this agent.
@@ -103,7 +100,7 @@ pub fn copy(
     reader.read_all(&consul.join("checks/state"), |bytes| found.add_state(bytes))?;
     let programs = std::mem::take(&mut found.programs);
     let (entries, states) = found.finish();
-    local::import(own, entries, states)?;
+    lictor_local::import(own, entries, states)?;
     atomic_file::write(&own.join(DONE_FILE), DONE_TEXT.as_bytes())?;
     Ok(Summary { services, checks, programs, invalid: reader.invalid })
 }

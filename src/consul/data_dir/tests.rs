@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{decode::Registrations, own_directory, take_over};
 use lictor_api::http::decode_service;
 use lictor_check::Kind;
-use lictor_cluster::local::PersistedEntry;
+use lictor_local::PersistedEntry;
 
 #[test]
 fn only_the_directory_of_a_client_agent_is_taken_over() {

@@ -8,14 +8,13 @@ use tracing_subscriber::filter::Targets;
 
 /// The Rust modules that belong to a part of lictor other than their crate. Operators see the names of the parts in the
 /// log, and can give a part its own level, as in `INFO,lictor::rpc=DEBUG`.
-const PARTS: [(&str, &str); 10] = [
+const PARTS: [(&str, &str); 9] = [
     ("agent", "lictor_admission"),
     ("agent", "lictor_cluster::join"),
     ("agent", "lictor_consul"),
     ("cli", "lictor_io::net::relay"),
     ("http", "lictor_api"),
     ("auth", "lictor_cluster::auth"),
-    ("local", "lictor_cluster::local"),
     ("net", "lictor_io::net"),
     ("telemetry", "lictor_io::telemetry"),
     ("xds", "lictor_mesh::xds"),

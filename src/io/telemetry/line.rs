@@ -186,7 +186,7 @@ mod tests {
             ("lictor_raft", "agent.raft"),
             ("lictor_rpc::listen", "rpc"),
             ("lictor_cluster::leader", "agent.server"),
-            ("lictor_cluster::local::sync_loop", "agent"),
+            ("lictor_local::sync_loop", "agent"),
             ("lictor_mesh::feed", "mesh"),
             ("lictor_mesh::xds::stream", "xds"),
             ("lictor_io::net::listen", "net"),

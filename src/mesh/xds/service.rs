@@ -10,11 +10,12 @@ use super::{
 };
 use crate::{Mesh, Value};
 use lictor_catalog::Text;
-use lictor_cluster::{Cluster, local::Registrations};
+use lictor_cluster::Cluster;
 use lictor_io::{
     mutex::lock,
     telemetry::{Counter, Metric},
 };
+use lictor_local::Registrations;
 
 /// Sends Envoy proxies their configuration.
 pub struct Xds {

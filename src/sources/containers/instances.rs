@@ -19,7 +19,7 @@ use super::{
 use crate::instance::{self, shown};
 use lictor_catalog::{Map, NamedPort, PORTS_MAX, Service, ServiceAddress, Text};
 use lictor_check::Definition;
-use lictor_cluster::local::{Copied, add_tagged_addresses};
+use lictor_local::{Copied, add_tagged_addresses};
 
 /// Key of the metadata with the project of an instance whose name comes from Compose. `lictor explain` reads it.
 pub const PROJECT_KEY: &str = "compose-project";

@@ -12,7 +12,7 @@ use crate::{
     plan::Instances,
 };
 use lictor_catalog::{Key, Locality, Service, ServiceAddress, Text, Weights, fold_key};
-use lictor_cluster::local::Copied;
+use lictor_local::Copied;
 
 /// Returns the start of the IDs of a service's instances.
 pub fn id_prefix(service: &Object) -> String {

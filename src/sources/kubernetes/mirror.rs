@@ -25,7 +25,7 @@ use lictor_catalog::{
     AnyRecord, Catalog, Check, Command, Instance, Key, KubernetesName, Node, RecordKey, Register, SOURCE_KEY,
     Service, Status, Table, Target, Text, fold, fold_key,
 };
-use lictor_cluster::local::Copied;
+use lictor_local::Copied;
 
 /// Maximum number of instances of one Kubernetes cluster. Further ones are left out, which `lictor status` reports.
 const INSTANCES_MAX: usize = 100_000;

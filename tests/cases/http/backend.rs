@@ -18,14 +18,13 @@ use lictor_api::http::{
 };
 use lictor_catalog::{Coordinate, Secret, Subscribe, Text, View, acl::DefaultPolicy};
 use lictor_check::{self as check, Runner};
-use lictor_cluster::local::Cause;
 use lictor_cluster::{
     AclSettings, Cluster, ClusterTasks, Identity, MassFailure, ReplicaLimits, ServerSettings, Suspicion,
     TokenPurpose,
-    local::{self, Local, Registrations},
 };
 use lictor_dns as dns;
 use lictor_gossip::{self as gossip, Members};
+use lictor_local::{Cause, Local, Registrations};
 use lictor_raft as raft;
 use lictor_rpc as rpc;
 use tokio::{
@@ -238,14 +237,14 @@ impl Backend {
         let (results, check_results) = mpsc::channel(1);
         let runner = Runner::new(check_settings, results, "oak".into(), cluster.alias_targets());
         let settings =
-            local::Settings { check_update_interval: Duration::from_secs(60), remote_scripts: true };
+            lictor_local::Settings { check_update_interval: Duration::from_secs(60), remote_scripts: true };
         let opened = Registrations::open(cluster.clone(), Local::default(), None, runner, settings);
         let registrations = opened.unwrap().0;
         registrations.set(settings, &[], Cause::default());
         // The registrations are not written to the catalog, and clients do not wait for that.
         let stopped = CancellationToken::new();
         stopped.cancel();
-        local::run(registrations.clone(), stopped.clone(), stopped).await;
+        lictor_local::run(registrations.clone(), stopped.clone(), stopped).await;
         let unconfirmed = Mutex::new(vec!["ash".into(), "elm".into(), "fir".into()]);
         let agent = Arc::new(TestAgent { unconfirmed, history: history(), ..TestAgent::default() });
         Backend {

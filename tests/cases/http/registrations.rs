@@ -2,11 +2,9 @@
 
 use lictor_catalog::{AclWrite, Command, Node, Policy, Register, Secret};
 use lictor_check::{ServiceDefinition, ServiceSpec};
-use lictor_cluster::{
-    Cluster, TokenPurpose,
-    local::{self, Registrations},
-};
+use lictor_cluster::{Cluster, TokenPurpose};
 use lictor_io::telemetry::Value;
+use lictor_local::Registrations;
 
 use super::{access_control::Secured, backend::strict_acls, servers::RpcServer, *};
 
@@ -29,7 +27,7 @@ impl Registrar {
     }
 
     fn start(&self) {
-        tokio::spawn(local::run(self.registrations.clone(), self.stop.clone(), self.stop.clone()));
+        tokio::spawn(lictor_local::run(self.registrations.clone(), self.stop.clone(), self.stop.clone()));
     }
 
     fn set_token(&self, purpose: TokenPurpose, name: &str) {
@@ -95,7 +93,7 @@ impl Registrar {
     /// Replaces the services from configuration files.
     async fn reload(&self, services: Vec<ServiceDefinition>) {
         let settings =
-            local::Settings { check_update_interval: Duration::from_secs(60), remote_scripts: true };
+            lictor_local::Settings { check_update_interval: Duration::from_secs(60), remote_scripts: true };
         let meta = [("a".to_string(), "b".to_string())];
         self.registrations.reload(services, vec![], settings, &meta, Default::default()).await.unwrap();
     }

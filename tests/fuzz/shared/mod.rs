@@ -158,8 +158,8 @@ impl Target {
 
 /// Reads the input as each file in the data directory, as it is and with valid checksums.
 fn local_file(input: &[u8]) -> bool {
-    let read = |bytes: &[u8]| lictor_cluster::local::fuzz::file(bytes) | lictor_gossip::fuzz::file(bytes);
-    read(input) | read(&lictor_cluster::local::fuzz::signed(input))
+    let read = |bytes: &[u8]| lictor_local::fuzz::file(bytes) | lictor_gossip::fuzz::file(bytes);
+    read(input) | read(&lictor_local::fuzz::signed(input))
 }
 
 /// Returns random numbers that depend only on the input, so that the input alone repeats a failure.

@@ -9,9 +9,10 @@ use super::{
     sender::{Draft, LISTED_MAX, Sender, TAG},
 };
 use lictor_catalog::{Catalog, HealthReport, Subscribe, Text, fold};
-use lictor_cluster::{Cluster, local::Registrations, now};
+use lictor_cluster::{Cluster, now};
 use lictor_gossip::Pool;
 use lictor_io::{atomic_file, clock::next_round, health_timers::EVIDENCE_INTERVAL, task::spawn_blocking};
+use lictor_local::Registrations;
 
 /// Returns whether this agent has no contact with a leader that can commit. Writes that are denied or slow do not count.
 pub fn is_cut_off(cluster: &Cluster, registrations: &Registrations) -> bool {

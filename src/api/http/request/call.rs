@@ -33,8 +33,9 @@ use lictor_catalog::{
         parse_duration, parse_flag,
     },
 };
-use lictor_cluster::{Cluster, Consistency, auth::Providers, local::Registrations};
+use lictor_cluster::{Cluster, Consistency, auth::Providers};
 use lictor_dns::HttpsQueries;
+use lictor_local::Registrations;
 use lictor_mesh::{Mesh, xds::Xds};
 use lictor_rpc::{FailoverQuery, RequestId};
 

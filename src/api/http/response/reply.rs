@@ -17,11 +17,8 @@ use crate::http::{
     transport::{ResponseBody, SharedJson, gzip},
 };
 use lictor_catalog::{Refusal, syntax::decode::Malformed};
-use lictor_cluster::{
-    Contact, WriteError,
-    local::{ChangeError, Unknown},
-    own_request::ERROR_PREFIX,
-};
+use lictor_cluster::{Contact, WriteError, own_request::ERROR_PREFIX};
+use lictor_local::{ChangeError, Unknown};
 use lictor_rpc::{CallError, ErrorKind, Failure, HttpResponse, Pieces};
 
 pub struct Reply {

@@ -27,11 +27,9 @@ use lictor_catalog::{
 };
 use lictor_check::Alias;
 use lictor_cluster::{
-    Acls, AgentTokens, Resolution, TokenPurpose, TokenScope,
-    auth::Rights,
-    local::{Cause, Change, ChangeError, Owner, Unknown},
-    own_request::TOKEN_HEADER,
+    Acls, AgentTokens, Resolution, TokenPurpose, TokenScope, auth::Rights, own_request::TOKEN_HEADER,
 };
+use lictor_local::{Cause, Change, ChangeError, Owner, Unknown};
 use lictor_rpc::{Accessor, Actor, Failure};
 
 /// Maximum number of attempts to change registrations. An attempt fails if another change affects the needed rights

@@ -54,7 +54,7 @@ impl Replica {
     }
 
     /// Returns a node as the servers have sent it, without the changes of this agent.
-    pub(crate) fn received_node(&self, name: &str) -> Option<Arc<NodeEntry>> {
+    pub fn received_node(&self, name: &str) -> Option<Arc<NodeEntry>> {
         self.data().received.node(name).cloned()
     }
 

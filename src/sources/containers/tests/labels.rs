@@ -9,7 +9,7 @@ use crate::containers::{
 };
 use lictor_catalog::Status;
 use lictor_check::Kind;
-use lictor_cluster::local::Copied;
+use lictor_local::Copied;
 
 fn read(settings: &Settings, details: &Value) -> (Vec<Found>, Report) {
     instances::read(&container(details).unwrap(), settings, HOST)

@@ -29,7 +29,8 @@ use lictor_catalog::{
     acl::{Operation, Resource},
     syntax::{decode::keys, parse_flag},
 };
-use lictor_cluster::{COMPATIBLE_VERSION, Identity, Repeat, local::Change};
+use lictor_cluster::{COMPATIBLE_VERSION, Identity, Repeat};
+use lictor_local::Change;
 
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &[

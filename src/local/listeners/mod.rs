@@ -12,9 +12,9 @@ use futures_util::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 
 use super::registrations::Registrations;
-use crate::now;
 use early::{EarlyRuns, may_fail_early};
 use lictor_catalog::Key;
+use lictor_cluster::now;
 use lictor_io::{
     clock::next_round,
     net::{

@@ -13,7 +13,7 @@ use super::{
     registrations::{Files, RegistrationFiles},
     ttl_journal::{self, TtlJournal, TtlState, TtlStates},
 };
-use crate::local::registry::{
+use crate::registry::{
     Local, TagsWritten,
     change::Change,
     persisted::{PersistedEntry, RegisteredService},

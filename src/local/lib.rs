@@ -16,6 +16,8 @@
 //! - `schedule`, `own_writes`: when everything is compared; confirmed writes that a server has not applied yet
 //! - `repair`: the early comparison after a deregistration through the catalog
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
+
 mod anti_entropy;
 mod blocked;
 mod causes;

@@ -5,12 +5,10 @@ mod tags;
 use std::time::Duration;
 
 use super::*;
-use crate::{
-    TokenPurpose,
-    local::{Change, Source},
-};
+use crate::{Change, Source};
 use lictor_catalog::{Catalog, Map, NamedPort, Ports, Secret, Status, syntax::DurationText};
 use lictor_check::{CheckSpec, Definition, ServiceDefinition, ServiceSpec};
+use lictor_cluster::TokenPurpose;
 
 /// A catalog and the registrations of one agent.
 struct World {

@@ -17,7 +17,7 @@ const FAILED_MAX: usize = 8;
 impl Local {
     /// Adopts the tags that another client has given a service in the catalog. `modified` is the index at which the
     /// servers last changed `stored`. `id` is in lower case.
-    pub(in crate::local) fn adopt_tags(&mut self, id: &Key, stored: &Service, modified: u64, now: Instant) {
+    pub(crate) fn adopt_tags(&mut self, id: &Key, stored: &Service, modified: u64, now: Instant) {
         let Some(own) = self.services.get_mut(id).filter(|own| own.service.enable_tag_override) else {
             return;
         };
@@ -38,14 +38,14 @@ impl Local {
 
     /// Returns whether a service must be written even if the catalog seems to have it, because only a confirmed write
     /// permits other clients to change its tags. `id` is in lower case.
-    pub(in crate::local) fn has_unwritten_tags(&self, id: &str) -> bool {
+    pub(crate) fn has_unwritten_tags(&self, id: &str) -> bool {
         let own = self.services.get(id);
         own.is_some_and(|own| own.service.enable_tag_override && own.tags_written == TagsWritten::No)
     }
 
     /// Records that the catalog has a service since `index`. Returns whether the service must be saved again. `id` is
     /// in lower case.
-    pub(in crate::local) fn tags_written(&mut self, id: &Key, written: &Service, index: u64) -> bool {
+    pub(crate) fn tags_written(&mut self, id: &Key, written: &Service, index: u64) -> bool {
         let Some(own) = self.services.get_mut(id).filter(|own| own.service.enable_tag_override) else {
             return false;
         };
@@ -59,7 +59,7 @@ impl Local {
     }
 
     /// Records that a write of a service has failed. `id` is in lower case.
-    pub(in crate::local) fn tags_failed(&mut self, id: &Key, sent: &Service, now: Instant) {
+    pub(crate) fn tags_failed(&mut self, id: &Key, sent: &Service, now: Instant) {
         let Some(own) = self.services.get_mut(id).filter(|own| own.service.enable_tag_override) else {
             return;
         };

@@ -1,7 +1,7 @@
 //! Tests of services with `enable_tag_override` whose writes fail.
 
 use super::*;
-use crate::local::registry::persisted::PersistedEntry;
+use crate::registry::persisted::PersistedEntry;
 
 fn tagged(tag: &str) -> ServiceDefinition {
     let tags = Some(vec![tag.into()]);

@@ -4,7 +4,7 @@ use super::{
     file_format,
     ttl_journal::{self, TtlStates},
 };
-use crate::local::registry::Local;
+use crate::registry::Local;
 use lictor_io::journal;
 
 /// Returns the file with valid checksums, so that the code behind them runs, too.

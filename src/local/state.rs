@@ -17,9 +17,9 @@ use super::{
         change::{Change, Owner},
     },
 };
-use crate::now;
 use lictor_catalog::{Key, Status, fold};
 use lictor_check::{CheckUpdate, Definition, Resumption, Runner, cut_output};
+use lictor_cluster::now;
 use lictor_io::mutex::lock;
 
 /// Settings of this agent's registrations, except the definitions in files.

@@ -16,10 +16,10 @@ use super::{
     registry::{Ids, Local},
     write_token::WriteToken,
 };
-use crate::AgentTokens;
 use lictor_catalog::{
     Check, Command, Key, Node, NodeEntry, Register, SERF_HEALTH, Service, Target, Text, fold,
 };
+use lictor_cluster::AgentTokens;
 
 /// Name of the service that servers register for themselves. Agents never change it.
 const SERVERS: &str = "consul";

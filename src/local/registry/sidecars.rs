@@ -205,7 +205,7 @@ fn log_failure((id, sidecar): (&Key, Result<ServiceDefinition, Unknown>)) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::local::Change;
+    use crate::Change;
     use lictor_check::{ServiceKeys, ServiceSpec};
 
     fn service(name: &str, port: i64) -> ServiceDefinition {

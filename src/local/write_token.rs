@@ -2,8 +2,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use crate::{AgentTokens, TokenPurpose};
 use lictor_catalog::Secret;
+use lictor_cluster::{AgentTokens, TokenPurpose};
 
 /// A token for writes to the catalog, with the place where an operator can change it.
 #[derive(Clone, Debug, PartialEq, Eq)]

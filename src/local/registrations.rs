@@ -28,11 +28,11 @@ use super::{
     },
     state::{ChangeError, LocalState, Settings},
 };
-use crate::{COMPATIBLE_VERSION, Cluster, Identity, now};
 use lictor_catalog::{
     Check, Health, Key, Locality, Map, Node, NodeEntry, Secret, Service, Status, Text, fold,
 };
 use lictor_check::{Definition, Runner, ServiceDefinition};
+use lictor_cluster::{COMPATIBLE_VERSION, Cluster, Identity, now};
 use lictor_io::telemetry::{Counter, Metric};
 
 pub struct Registrations {
@@ -151,7 +151,7 @@ impl Registrations {
     pub fn set(&self, settings: Settings, node_meta: &[(String, String)], cause: Cause) {
         let every_agent = [
             ("consul-network-segment", ""),
-            (crate::agent_node::VERSION_META, COMPATIBLE_VERSION),
+            (lictor_cluster::agent_node::VERSION_META, COMPATIBLE_VERSION),
             ("lictor-version", env!("CARGO_PKG_VERSION")),
         ];
         let configured = node_meta.iter().map(|(key, value)| (&**key, &**value));

@@ -15,7 +15,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::local::registry::{
+use crate::registry::{
     TagsWritten,
     persisted::{PersistedEntry, RegisteredService},
 };

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::local::Local;
+use crate::Local;
 use lictor_catalog::{Catalog, Health, Instance, Key, Status, Text, fold};
 use lictor_check::Kind;
 use lictor_io::{

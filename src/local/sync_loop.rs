@@ -23,11 +23,11 @@ use super::{
     state::State,
     write_token::WriteToken,
 };
-use crate::{ClientAgent, Cluster, WriteError, affects_all_calls, client::node_cache::read_node, now};
 use lictor_catalog::{
     Command, Key, NodeEntry, Reply, SERF_HEALTH, Service, Subscribe, Topic, WakeReason, Watcher, fold,
 };
 use lictor_check::CheckUpdate;
+use lictor_cluster::{ClientAgent, Cluster, WriteError, affects_all_calls, now, read_node};
 use lictor_io::{pace::QUICK, problems::Code};
 use lictor_rpc::{Attribution, CallError};
 

@@ -7,7 +7,7 @@ use super::{
     registrations::RegistrationFiles,
     ttl_journal::{TtlJournal, TtlState},
 };
-use crate::local::registry::persisted::PersistedEntry;
+use crate::registry::persisted::PersistedEntry;
 
 /// Adds entries and the results of their TTL checks to a data directory, and returns once they are durable.
 ///

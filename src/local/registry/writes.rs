@@ -2,13 +2,11 @@
 
 use super::{Local, LocalService, Source};
 use crate::{
-    AgentTokens,
-    local::{
-        refusals::Item,
-        write_token::{TokenOrigin, WriteToken},
-    },
+    refusals::Item,
+    write_token::{TokenOrigin, WriteToken},
 };
 use lictor_catalog::{Key, fold};
+use lictor_cluster::AgentTokens;
 use std::collections::BTreeSet;
 
 impl Local {

@@ -6,12 +6,12 @@ use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 use tokio::time::sleep;
 
 use super::{refusals::Refusal, registrations::Registrations, write_token::WriteToken};
-use crate::{TokenScope, now, tokens::dns::DnsToken};
 use lictor_catalog::{
     Secret, Text,
     acl::{Operation, Resource, Right},
     fold,
 };
+use lictor_cluster::{DnsToken, TokenScope, now};
 use lictor_io::{
     mutex::lock,
     problems::Code,

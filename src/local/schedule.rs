@@ -85,7 +85,7 @@ fn scale(members: usize) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::now;
+    use lictor_cluster::now;
 
     /// Lets all comparisons fail until `end`, with the longest random delays. Returns their number.
     fn fail_until(schedule: &mut Schedule, end: Instant) -> usize {

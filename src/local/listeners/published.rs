@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::early::own_ips;
-use crate::local::Local;
+use crate::Local;
 use lictor_catalog::{Key, Service, Status, fold};
 use lictor_io::supervisor::Cause;
 

@@ -38,9 +38,9 @@ use super::{
     registry::{Ids, Local, change::Change},
     state::{ChangeError, LocalState},
 };
-use crate::now;
 use lictor_catalog::Key;
 use lictor_check::{Kind, Resumption};
+use lictor_cluster::now;
 use lictor_io::{
     clock,
     mutex::lock,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::file_format;
-use crate::local::registry::persisted::PersistedEntry;
+use crate::registry::persisted::PersistedEntry;
 use lictor_io::{atomic_file, threads::try_in_parallel};
 
 pub struct RegistrationFiles {
