@@ -18,7 +18,7 @@ use std::{
 };
 
 use lictor_agent::{Activation, Agent, Resources};
-use lictor_cluster::data_dir::DataDir;
+use lictor_cluster::node::data_dir::DataDir;
 use lictor_config::{Config, load, parse_flags};
 use lictor_dns::Counters;
 use lictor_gossip::LightPools;

@@ -151,7 +151,7 @@ impl Registrations {
     pub fn set(&self, settings: Settings, node_meta: &[(String, String)], cause: Cause) {
         let every_agent = [
             ("consul-network-segment", ""),
-            (lictor_cluster::agent_node::VERSION_META, COMPATIBLE_VERSION),
+            (lictor_cluster::node::agent_node::VERSION_META, COMPATIBLE_VERSION),
             ("lictor-version", env!("CARGO_PKG_VERSION")),
         ];
         let configured = node_meta.iter().map(|(key, value)| (&**key, &**value));

@@ -11,7 +11,7 @@ use super::{Endpoint, Kind, Known, Leaf, MeshError, QueryEndpoints, Source, Subj
 use lictor_catalog::{Secret, Text, Weights, msgpack};
 use lictor_cluster::{
     Cluster,
-    own_request::{OwnRequest, RequestError, Routes},
+    requests::own_request::{OwnRequest, RequestError, Routes},
 };
 use lictor_rpc::Pending;
 

@@ -11,7 +11,7 @@ use std::{
 
 use super::remove::removed_datacenters;
 use lictor_catalog::{Catalog, RotationStep, SharedSecrets, Text, fold_key};
-use lictor_cluster::agent_node::is_of_agent;
+use lictor_cluster::node::agent_node::is_of_agent;
 use lictor_gossip::{Member, Members, Status};
 use lictor_rpc::{HostSecrets, KeyStep};
 

@@ -22,8 +22,9 @@ use super::{
 };
 use lictor_catalog::Text;
 use lictor_cluster::{
-    data_dir::{HTTPS_CERTIFICATE_FILE, INVITED_CERTIFICATE_FILE, REJOIN_FILE},
-    followed_datacenter_id, set_followed_datacenter_id,
+    followed_datacenter_id,
+    node::data_dir::{HTTPS_CERTIFICATE_FILE, INVITED_CERTIFICATE_FILE, REJOIN_FILE},
+    set_followed_datacenter_id,
 };
 use lictor_io::{
     atomic_file::{self, read_json, with_path, write_json},

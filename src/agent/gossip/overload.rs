@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use lictor_cluster::{
     Cluster,
-    overload::{INTERVAL, Overload, Sample, TAG},
+    problems::overload::{INTERVAL, Overload, Sample, TAG},
 };
 use lictor_gossip::Pool;
 use lictor_io::driver::{Driver, Run};

@@ -16,7 +16,7 @@ use crate::http::{forwarding::own_routes::OwnRoutes, request::Api, response::Htt
 use lictor_catalog::{ANONYMOUS, AclRow, Secret, Topic, Watcher};
 use lictor_cluster::{
     TokenScope,
-    own_request::{OwnRequest, RequestError},
+    requests::own_request::{OwnRequest, RequestError},
 };
 use lictor_rpc::{ErrorKind, RequestId, TokenRequest};
 

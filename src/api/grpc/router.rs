@@ -226,7 +226,7 @@ mod tests {
             ("own", "127.0.0.1", "own"),
         ] {
             let headers = HeaderMap::from_iter([(
-                lictor_cluster::own_request::TOKEN_HEADER.parse().unwrap(),
+                lictor_cluster::requests::own_request::TOKEN_HEADER.parse().unwrap(),
                 sent.parse().unwrap(),
             )]);
             assert_eq!(

@@ -34,7 +34,7 @@ use super::{
 use lictor_admission::host::standing::Objection;
 use lictor_agent::{Activation, Agent, Configured, Resources};
 use lictor_api::http::decode_service;
-use lictor_cluster::data_dir::DataDir;
+use lictor_cluster::node::data_dir::DataDir;
 use lictor_config::{Config, Flags, Watch, agent::Reloadable, file_states, load};
 use lictor_consul::data_dir as consul_dir;
 use lictor_io::{

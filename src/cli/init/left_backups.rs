@@ -11,7 +11,7 @@ use super::{departure::Departure, setup::entries};
 use crate::output::{print_error, report};
 use lictor_agent::backup::{SavedFile, Series};
 use lictor_catalog::syntax::first_names;
-use lictor_cluster::{data_dir::BACKUPS_DIRECTORY, followed_datacenter_id};
+use lictor_cluster::{followed_datacenter_id, node::data_dir::BACKUPS_DIRECTORY};
 use lictor_config::Config;
 use lictor_io::{atomic_file, host};
 

@@ -24,7 +24,7 @@ use lictor_admission::host::{
     HostKey, KEY_FILE, Stored,
     rejoin::{Mover, Order, Primary, RejoinError},
 };
-use lictor_cluster::{data_dir::REJOIN_FILE, join::JoinAddress};
+use lictor_cluster::{join::JoinAddress, node::data_dir::REJOIN_FILE};
 use lictor_config::{Config, load, parse_flags};
 use lictor_io::atomic_file::{self, with_path};
 use lictor_rpc::{ConnectError, Wait};

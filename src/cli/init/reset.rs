@@ -26,7 +26,7 @@ use crate::{
     output::{print_error, report},
 };
 use lictor_admission::SNAPSHOT_FILE;
-use lictor_cluster::data_dir::{BACKUPS_DIRECTORY, DataDir};
+use lictor_cluster::node::data_dir::{BACKUPS_DIRECTORY, DataDir};
 use lictor_io::{
     atomic_file::{self, with_path},
     host,

@@ -31,8 +31,7 @@ use lictor_admission::{
     restore::{ORIGINAL_FILE, TAKE_OVER_FILE},
 };
 use lictor_catalog::{HostRole, Invitation, Secret, check_host_name};
-use lictor_cluster::data_dir::DataDir;
-use lictor_cluster::data_dir::{BACKUPS_DIRECTORY, DEFAULT_AUDIT_DIRECTORY};
+use lictor_cluster::node::data_dir::{BACKUPS_DIRECTORY, DEFAULT_AUDIT_DIRECTORY, DataDir};
 use lictor_io::{atomic_file, random};
 use lictor_rpc::{HostAction, HostResponse, Joined};
 

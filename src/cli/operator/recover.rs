@@ -10,7 +10,7 @@ use crate::{
     output::print,
 };
 use lictor_catalog::{Catalog, Table};
-use lictor_cluster::data_dir::DataDir;
+use lictor_cluster::node::data_dir::DataDir;
 use lictor_io::host;
 use lictor_local::node_id;
 use lictor_raft::{Peer, Recovery};

@@ -20,8 +20,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    handle::setup::Setup,
     replica::{Replica, ReplicaSettings},
-    setup::Setup,
     tokens::{agent::AgentTokens, dns::DnsToken},
 };
 use followed_nodes::FollowedNodes;

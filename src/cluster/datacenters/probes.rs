@@ -11,7 +11,7 @@ use super::{
     known::Datacenters,
     outages::{Outages, ProbeError, Starts},
 };
-use crate::{own_request::OwnRequest, state::Cluster};
+use crate::{handle::state::Cluster, requests::own_request::OwnRequest};
 use lictor_catalog::{Secret, Text};
 use lictor_io::{atomic_file, clock, mutex::lock, pace::STEADY, problems::Code, task::spawn_blocking};
 use lictor_rpc::ErrorKind;

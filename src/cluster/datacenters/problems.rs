@@ -4,7 +4,7 @@ use chrono::{DateTime, Utc};
 use tokio::time::Instant;
 
 use super::outages::Outage;
-use crate::{pki::CertificateInfo, state::Cluster};
+use crate::{handle::state::Cluster, pki::CertificateInfo};
 use lictor_catalog::{Catalog, Subscribe, Text};
 use lictor_io::{mutex::lock, problems::Code};
 use lictor_rpc::Problem;

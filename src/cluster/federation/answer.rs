@@ -8,7 +8,7 @@ use super::{
     link::{Link, LinkError, now},
     messages::{Action, CHANGE_WAIT, COPY_TIMEOUT, Follow, Greeting, Outcome, Request, Response},
 };
-use crate::router::{Consistency, Place, Repeat, Rules, Sender};
+use crate::requests::router::{Consistency, Place, Repeat, Rules, Sender};
 use lictor_catalog::{
     AclRow, Catalog, Subscribe, Text,
     federation::{FederationWrite, GlobalData, PrimaryRole, VERSION},

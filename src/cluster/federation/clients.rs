@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::{
     datacenters::known::{CHECK_WAIT, Datacenters},
-    setup::Setup,
+    handle::setup::Setup,
 };
 use lictor_catalog::{Catalog, Text};
 use lictor_io::mutex::lock;

@@ -16,11 +16,11 @@ use super::{
     messages::{Action, COPY_TIMEOUT, Greeting, Outcome, Request, Response},
 };
 use crate::{
-    clock::unix_nanos,
-    identity::Identity,
+    handle::setup::Setup,
     leader::{AclReplicationStatus, Term},
-    router::Router,
-    setup::Setup,
+    node::identity::Identity,
+    requests::router::Router,
+    time::clock::unix_nanos,
     tokens::resolver::TokenResolver,
 };
 use lictor_catalog::{

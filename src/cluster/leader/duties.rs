@@ -30,9 +30,10 @@ use super::{
     virtual_range::store_virtual_range,
     voters_task::VotersTask,
 };
-use crate::agreed_date::AgreedDate;
 use crate::{
-    proxy_streams::ProxyStreams, tokens::acls::AclSettings, tokens::resolver::TokenResolver,
+    mesh::proxy_streams::ProxyStreams,
+    time::agreed_date::AgreedDate,
+    tokens::{acls::AclSettings, resolver::TokenResolver},
     write_events::WriteEvents,
 };
 use lictor_catalog::{ANONYMOUS, Catalog, Subscribe, Text, VirtualRange};

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{expiry::Timers, term::Term};
-use crate::clock::now;
+use crate::time::clock::now;
 use lictor_catalog::{Subscribe, Topic, Watcher};
 use lictor_io::{mutex::lock, task::SpawnBoxed};
 use lictor_raft::ProposeError;

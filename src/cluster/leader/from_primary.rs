@@ -23,8 +23,8 @@ use super::{
 };
 use crate::{
     datacenters::{datacenter::Datacenter, known::Datacenters},
-    own_request::OwnRequest,
     replica::RETENTION_TIME,
+    requests::own_request::OwnRequest,
     tokens::{agent::AgentTokens, purpose::TokenPurpose},
 };
 use lictor_catalog::{

@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 use uuid::Uuid;
 
 use super::voters::Server;
-use crate::server_member::ServerMembers;
+use crate::servers::member::ServerMembers;
 use lictor_catalog::{Catalog, Command, Instance, Node, NodeEntry, Register, Service, Text};
 use lictor_gossip::{Members, Status};
 

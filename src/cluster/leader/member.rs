@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use uuid::Uuid;
 
 use crate::{
-    identity::{COMPATIBLE_VERSION, Identity},
-    server_member::is_read_replica,
+    node::identity::{COMPATIBLE_VERSION, Identity},
+    servers::member::is_read_replica,
 };
 use lictor_catalog::Text;
 use lictor_gossip as gossip;

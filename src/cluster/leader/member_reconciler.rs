@@ -359,7 +359,7 @@ impl MemberReconciler {
         }
         if let Some(member) = self.members.get(key) {
             // A server with another catalog does not keep its node in this one current.
-            let is_foreign = crate::server_choice::is_foreign(member, catalog.datacenter_id());
+            let is_foreign = crate::servers::choice::is_foreign(member, catalog.datacenter_id());
             let status = if is_foreign { gossip::Status::Left } else { member.status };
             let member = Member { status, ..Member::from(&**member) };
             // A living member with the ID of this server is its former name.

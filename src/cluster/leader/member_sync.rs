@@ -19,7 +19,7 @@ use super::{
     member_reconciler::{MemberReconciler, Notice, Suspicion},
     term::Term,
 };
-use crate::{clock::now, server::poll::Poll};
+use crate::{server::poll::Poll, time::clock::now};
 use lictor_catalog::{Key, Subscribe, Topic, Watcher, fold};
 use lictor_gossip::{Members, Pool, Status};
 use lictor_io::{mutex::lock, task::SpawnBoxed};

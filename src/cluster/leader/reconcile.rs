@@ -2,7 +2,7 @@
 //! if they match.
 
 use super::member::Member;
-use crate::agent_node::{IMPORTED_META, VERSION_META, is_shut_down};
+use crate::node::agent_node::{IMPORTED_META, VERSION_META, is_shut_down};
 use lictor_catalog::{
     Catalog, Check, Command, Map, Node, NodeEntry, RESTORED_SERF_HEALTH, Register, SERF_HEALTH, Service,
     Status, Target, Text, fold,

@@ -10,7 +10,7 @@ use imbl::ordmap::DiffItem;
 use tokio::sync::watch;
 
 use super::term::Term;
-use crate::{agent_node::is_of_agent, now};
+use crate::{node::agent_node::is_of_agent, now};
 use lictor_catalog::{Catalog, Check, Command, HealthReport, Key, NodeEntry, Op, RowVerb, Subscribe};
 use lictor_gossip::{Member, Members, Pool, Status};
 use lictor_io::{driver::Run, health_timers::REPORT_WAIT, pace::STEADY};

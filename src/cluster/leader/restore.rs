@@ -4,7 +4,7 @@
 use uuid::Uuid;
 
 use super::term::Term;
-use crate::clock::unix_nanos;
+use crate::time::clock::unix_nanos;
 use lictor_catalog::{Catalog, Command, Restore, RestoreRule, Row, Subscribe, is_newer_serial};
 use lictor_io::random;
 use lictor_raft::encoded::row_bytes;

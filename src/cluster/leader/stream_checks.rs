@@ -19,7 +19,7 @@ use std::{
 use ahash::{AHashMap, AHashSet};
 use uuid::Uuid;
 
-use crate::proxy_streams::proxy_digest;
+use crate::mesh::proxy_streams::proxy_digest;
 use lictor_catalog::{Catalog, Check, Command, Key, NodeEntry, Op, RowKey, RowVerb, Status, fold_key};
 
 /// The nodes that have such checks, by lower-cased name.

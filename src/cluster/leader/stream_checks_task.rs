@@ -16,7 +16,7 @@ use super::{
     stream_checks::{Presence, StreamChecks},
     term::Term,
 };
-use crate::{clock::now, proxy_streams::ProxyStreams, server_member::server_members};
+use crate::{mesh::proxy_streams::ProxyStreams, servers::member::server_members, time::clock::now};
 use lictor_catalog::{Command, Subscribe, Text, Topic, Watcher};
 use lictor_gossip::Members;
 use lictor_io::pace::STEADY;

@@ -2,7 +2,7 @@
 
 use std::{mem::discriminant, sync::Arc};
 
-use crate::{agreed_date::AgreedDate, write_events::WriteEvents};
+use crate::{time::agreed_date::AgreedDate, write_events::WriteEvents};
 use lictor_catalog::{Catalog, Command, Key, Reply, Subscribe, Subscription, Topic, fold};
 use lictor_io::{
     driver::Driver,

@@ -19,7 +19,7 @@ use uuid::Uuid;
 use super::{
     expiry_task::ExpiryTask, member_sync::MemberSync, reconcile::reconcile_own, restore::give_up, *,
 };
-use crate::clock::now;
+use crate::time::clock::now;
 use lictor_catalog::{
     ANONYMOUS, AclWrite, Catalog, Check, Command, Health, Map, Node, Register, Restore, SERF_HEALTH, Secret,
     Service, Session, SessionWrite, Status, Subscribe, Table, Target, TokenWrite, Topic, WakeReason,

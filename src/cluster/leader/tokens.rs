@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::term::Term;
-use crate::clock::unix_nanos;
+use crate::time::clock::unix_nanos;
 use lictor_catalog::{
     AclRefusal, AclWrite, Bootstrap, Command, Refusal, Reply, Secret, Subscribe, Table, Topic, changes_of,
 };

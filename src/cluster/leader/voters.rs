@@ -21,7 +21,7 @@ use crate::{
         poll::{ANSWER_AGE_MAX, POLL_INTERVAL},
         quorum::{Exit, Voter, may_go},
     },
-    server_member::{ServerMember, ServerMembers},
+    servers::member::{ServerMember, ServerMembers},
 };
 use lictor_catalog::{Autopilot, COMMAND_VERSION, PREVIOUS_COMMAND_VERSION, Text};
 use lictor_gossip::Status;

@@ -22,8 +22,10 @@ use crate::{
         poll::Poll,
         reports::{Reporter, Reports},
     },
-    server_member::{ServerMember, ServerMembers, server_members},
-    server_view::ServerView,
+    servers::{
+        member::{ServerMember, ServerMembers, server_members},
+        view::ServerView,
+    },
 };
 use lictor_catalog::{Autopilot, Catalog, Command, SetAutopilot, Subscribe, Target, Text, fold_key};
 use lictor_gossip::{Members, Pool, Status};

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::agent_node::is_shut_down;
+use crate::node::agent_node::is_shut_down;
 use lictor_catalog::{Catalog, NODE_MAINTENANCE, Text, fold};
 use lictor_gossip::{Members, Presence, Status};
 use lictor_io::problems::Code;

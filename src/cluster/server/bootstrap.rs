@@ -27,7 +27,7 @@ use std::{
 
 use uuid::Uuid;
 
-use crate::server_member::{ServerMember, ServerMembers};
+use crate::servers::member::{ServerMember, ServerMembers};
 use lictor_gossip::Status;
 
 /// The creation of a datacenter, as seen by a server without data.

@@ -15,9 +15,9 @@ use uuid::Uuid;
 
 use super::bootstrap::{Action, Bootstrap, Event};
 use crate::{
-    identity::Identity,
-    server_member::{ServerMember, ServerMembers, server_members},
-    setup::Setup,
+    handle::setup::Setup,
+    node::identity::Identity,
+    servers::member::{ServerMember, ServerMembers, server_members},
 };
 use lictor_gossip::Members;
 use lictor_io::{mutex::lock, task::SpawnBoxed};

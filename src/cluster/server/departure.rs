@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::Server;
-use crate::clock::now;
+use crate::time::clock::now;
 use lictor_io::pace::QUICK;
 
 /// Time limit for another server to become the leader before this one stops.

@@ -6,7 +6,7 @@ use std::{future::pending, path::Path, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
 use super::Server;
-use crate::{server_choice::announced_id, server_view::ServerView};
+use crate::servers::{choice::announced_id, view::ServerView};
 use lictor_gossip::{Member, Status};
 use lictor_io::{atomic_file, host};
 use lictor_raft::ProposeError;

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::{Server, doubtful_members::DoubtfulMembers, reports::shorten};
 use crate::{
-    agent_node::{is_claimed_by, is_of_agent},
+    node::agent_node::{is_claimed_by, is_of_agent},
     now,
 };
 use lictor_catalog::{Catalog, Key, Subscribe, Table, Topic, changes_of};

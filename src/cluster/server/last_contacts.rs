@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use imbl::ordmap::DiffItem;
 
 use super::Server;
-use crate::clock::unix_nanos;
+use crate::time::clock::unix_nanos;
 use lictor_catalog::{Key, Text, fold_key};
 use lictor_gossip::Members;
 use lictor_io::mutex::lock;

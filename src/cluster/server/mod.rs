@@ -60,16 +60,15 @@ use uuid::Uuid;
 use super::{
     datacenters::known::Datacenters,
     federation::Link,
-    identity::Identity,
+    handle::setup::Setup,
     leader::{
         AclReplicationStatus, DataSource, Duties, EntriesTask, ExternalChecks, FromPrimary, MassFailure,
         Member, Suspicion, VotersTask,
     },
+    node::identity::Identity,
     replica::{Feed, permitted_catalogs::PermittedCatalogs},
-    router::Router,
-    server_member::ServerAddresses,
-    server_view::ServerView,
-    setup::Setup,
+    requests::router::Router,
+    servers::{member::ServerAddresses, view::ServerView},
     tokens::resolver::TokenResolver,
 };
 use crate::restore::{Order, Report};
@@ -289,7 +288,7 @@ impl Server {
     }
 
     /// Returns the proxies without an agent that have a stream to this server.
-    pub fn proxy_streams(&self) -> &super::proxy_streams::ProxyStreams {
+    pub fn proxy_streams(&self) -> &super::mesh::proxy_streams::ProxyStreams {
         &self.duties.stream_checks.own
     }
 

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::quorum::{EndsQuorum, Exit, may_go};
 use crate::{
     leader::{LostServer, Term},
-    server_member::server_members,
+    servers::member::server_members,
 };
 use lictor_catalog::{Subscribe, Text};
 use lictor_gossip::Status;

@@ -15,12 +15,12 @@ use super::{
     signing::{Current, Signing},
 };
 use crate::{
-    clock::now,
     datacenters::known::DatacenterError,
     leader::{Authority, AuthorityTask, IntermediateBody, IntermediateResponse, unix_secs},
-    mesh_settings::MeshSettings,
+    mesh::settings::MeshSettings,
     pki::{LeafRequest, SpiffeId},
-    router::{Consistency, Place, Repeat, Rules, Sender},
+    requests::router::{Consistency, Place, Repeat, Rules, Sender},
+    time::clock::now,
     tokens::resolver::TokenScope,
 };
 use lictor_catalog::{

@@ -26,7 +26,7 @@ impl SignLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::now;
+    use crate::time::clock::now;
 
     #[test]
     fn requests_beyond_the_rate_wait_and_are_then_rejected() {

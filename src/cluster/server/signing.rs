@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Semaphore;
 
 use super::sign_limit::SignLimit;
-use crate::{mesh_settings::MeshSettings, pki::Signer};
+use crate::{mesh::settings::MeshSettings, pki::Signer};
 use lictor_catalog::CaState;
 
 pub(super) struct Signing {

@@ -20,10 +20,10 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    clock::unix_nanos,
     leader::{Term, restore},
+    requests::write_error::WriteError,
     restore::{Order, Plan, Report},
-    write_error::WriteError,
+    time::clock::unix_nanos,
 };
 use lictor_catalog::{Catalog, RestoreRule, Subscribe};
 use lictor_io::{

@@ -8,10 +8,10 @@ use super::{
     reports::Reporter,
 };
 use crate::{
-    clock::now,
-    identity::COMPATIBLE_VERSION,
     leader::{Fault, Health, LostServer, lost_servers},
-    server_member::server_members,
+    node::identity::COMPATIBLE_VERSION,
+    servers::member::server_members,
+    time::clock::now,
 };
 use lictor_catalog::{COMMAND_VERSION, Subscribe, Text, fold_key};
 use lictor_io::{

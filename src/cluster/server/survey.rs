@@ -1,6 +1,6 @@
 //! Compares a server with the others, without I/O: their clocks, whether they have a leader, and their proxies.
 
-use crate::agreed_date::CLOCK_DIFFERENCE_SECS_MAX;
+use crate::time::agreed_date::CLOCK_DIFFERENCE_SECS_MAX;
 use lictor_catalog::Text;
 use lictor_rpc::Report;
 

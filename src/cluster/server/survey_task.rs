@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     leader::{Term, VotersTask, unix_secs},
-    server_member::{has_grpc_port, server_members},
+    servers::member::{has_grpc_port, server_members},
 };
 use lictor_catalog::{Text, fold_key};
 use lictor_io::{clock, driver::Driver, mutex::lock};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::server_member::ServerAddresses;
+use crate::servers::member::ServerAddresses;
 use lictor_raft::{Peer, Transport};
 use lictor_rpc::{Lane, LaneError, Lanes, Pending};
 

@@ -7,10 +7,12 @@ use tokio::time::timeout;
 
 use super::Server;
 use crate::{
-    clock::now,
-    router::{Consistency, Place, Repeat, Rules, Sender},
+    requests::{
+        router::{Consistency, Place, Repeat, Rules, Sender},
+        write_error::WriteError,
+    },
+    time::clock::now,
     tokens::resolver::TokenScope,
-    write_error::WriteError,
 };
 use lictor_catalog::{
     Authorization, Command, Denied, HostIdentity, Refusal, Reply, Secret, Subscribe, fold_key,

@@ -11,7 +11,7 @@ use super::{
     dns::valid_elsewhere,
     remote::{RemoteToken, RemoteTokens, Settings},
 };
-use crate::{clock::unix_nanos, datacenters::known::Datacenters};
+use crate::{datacenters::known::Datacenters, time::clock::unix_nanos};
 use lictor_catalog::{
     AclRefusal, Authorization, Authorizers, Catalog, ReadScope, Secret, Text, Token, TokenError,
     acl::DefaultPolicy,

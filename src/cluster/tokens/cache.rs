@@ -165,7 +165,7 @@ impl<T, L> Entry<T, L> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::now;
+    use crate::time::clock::now;
     use lictor_catalog::AclRefusal;
 
     const TTL: Duration = Duration::from_secs(30);

@@ -9,7 +9,7 @@ use std::{
 use tokio::{sync::watch, time::timeout};
 
 use super::cache::{LookupError, Reuse, Step, TokenCache};
-use crate::{clock::now, datacenters::known::Datacenters, write_error::affects_all_calls};
+use crate::{datacenters::known::Datacenters, requests::write_error::affects_all_calls, time::clock::now};
 use lictor_catalog::{AclRow, Authorization, Authorizers, Secret, Text, TokenError, acl::DefaultPolicy};
 use lictor_io::mutex::lock;
 use lictor_rpc as rpc;

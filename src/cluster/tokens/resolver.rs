@@ -23,11 +23,13 @@ use super::{
     remote::RemoteTokens,
 };
 use crate::{
-    clock::now,
-    identity::Identity,
-    router::{Consistency, Place, Repeat, Router, Rules, Sender},
-    setup::Setup,
-    write_error::affects_all_calls,
+    handle::setup::Setup,
+    node::identity::Identity,
+    requests::{
+        router::{Consistency, Place, Repeat, Router, Rules, Sender},
+        write_error::affects_all_calls,
+    },
+    time::clock::now,
 };
 use lictor_catalog::{
     AclRefusal, AclRow, Authorization, Secret, Subscribe, Table, Text, TokenError, Watcher,

@@ -8,7 +8,7 @@ use std::{
 use tokio::sync::watch;
 
 use super::{describe, limit::Limit, store::Store};
-use crate::write_error::WriteError;
+use crate::requests::write_error::WriteError;
 use lictor_catalog::{Catalog, Command, HostIdentity, Reply};
 use lictor_io::{clock, mutex::lock, random};
 use lictor_raft::ProposeError;

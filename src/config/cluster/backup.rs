@@ -7,7 +7,7 @@ use crate::{
     backup_settings::{DirectoryMistake, FILE_PLACEHOLDER, Settings, Upload},
     input::reader::Fields,
 };
-use lictor_cluster::data_dir::BACKUPS_DIRECTORY;
+use lictor_cluster::node::data_dir::BACKUPS_DIRECTORY;
 
 const INTERVAL: Duration = Duration::from_secs(3600);
 const KEEP: usize = 48;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::{Config, input::reader::Fields, log::read_file};
 use lictor_api::audit::Settings;
-use lictor_cluster::data_dir::DEFAULT_AUDIT_DIRECTORY;
+use lictor_cluster::node::data_dir::DEFAULT_AUDIT_DIRECTORY;
 use lictor_io::telemetry::LogFileSettings;
 
 /// Name of the file if `file` is a directory.

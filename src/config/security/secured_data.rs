@@ -4,7 +4,7 @@
 use std::{fs::File, io::Read, path::Path};
 
 use crate::{Config, input::reader::Fields, unsupported_keys::warn_of_ignored};
-use lictor_cluster::data_dir::INVITED_CERTIFICATE_FILE;
+use lictor_cluster::node::data_dir::INVITED_CERTIFICATE_FILE;
 
 /// The value of `-ignore-security-key` that accepts such a configuration.
 pub const UNPROTECTED_KEY: &str = "lictor.invited";

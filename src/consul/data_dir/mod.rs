@@ -16,7 +16,7 @@ use std::{
 
 use crate::DecodeService;
 use decode::{Registrations, node_id};
-use lictor_cluster::data_dir::{FORMAT_FILE, LOCK_FILE};
+use lictor_cluster::node::data_dir::{FORMAT_FILE, LOCK_FILE};
 use lictor_io::atomic_file::{self, with_path};
 
 /// The subdirectory with the files of this agent.

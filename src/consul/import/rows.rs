@@ -8,7 +8,7 @@ use serde_json::Value;
 use lictor_catalog::{InvalidMeta, VIRTUAL_TAG, check_meta};
 
 /// Metadata of copied nodes and instances. Its value is the datacenter from which they were copied.
-pub const MARKER: &str = lictor_cluster::agent_node::IMPORTED_META;
+pub const MARKER: &str = lictor_cluster::node::agent_node::IMPORTED_META;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::{Local, LocalCheck, recent::Past};
 use lictor_catalog::{Check, Health, Key, NodeEntry, RESTORED_SERF_HEALTH, SERF_HEALTH, Status, fold_key};
-use lictor_cluster::agent_node::is_shut_down;
+use lictor_cluster::node::agent_node::is_shut_down;
 
 impl Local {
     /// Returns the health of each instance, by its ID in lower case. It is [`Health::Unknown`] while it depends on a check

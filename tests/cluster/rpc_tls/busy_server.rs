@@ -7,7 +7,7 @@ use std::{
 };
 
 use lictor_agent::{Agent, Resources};
-use lictor_cluster::{Identity, data_dir::DataDir};
+use lictor_cluster::{Identity, node::data_dir::DataDir};
 use lictor_config::{load, parse_flags};
 use lictor_io::net::tls::{Loaded, Tls};
 use serde_json::Value;

@@ -18,7 +18,7 @@ use crate::{
 };
 use lictor_catalog::Subscribe;
 use lictor_cluster::{
-    data_dir::HTTPS_CERTIFICATE_FILE,
+    node::data_dir::HTTPS_CERTIFICATE_FILE,
     pki::{CertificateInfo, first_certificate, key_pem, new_key, parse_certificate, request_pem},
 };
 use lictor_io::{backoff::Backoff, net::tls::Automatic, pace::SLOW};

@@ -18,7 +18,7 @@ use crate::{
 };
 use lictor_catalog::Subscribe;
 use lictor_cluster::{
-    data_dir::INVITED_CERTIFICATE_FILE,
+    node::data_dir::INVITED_CERTIFICATE_FILE,
     pki::{CertificateInfo, first_certificate},
 };
 use lictor_io::backoff::Backoff;

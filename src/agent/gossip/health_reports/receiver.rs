@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::sender::TAG;
 use lictor_catalog::{Catalog, FailedHosts, Health, HealthReport, Key, NodeEntry, SERF_HEALTH, Text};
-use lictor_cluster::agent_node::is_of_agent;
+use lictor_cluster::node::agent_node::is_of_agent;
 use lictor_gossip::{Member, Members, Status};
 use lictor_io::health_timers::WRITE_WAIT;
 

@@ -15,7 +15,7 @@ use super::{
 use lictor_catalog::{
     Catalog, Check, Command, Health, HealthReport, Key, Node, Register, SERF_HEALTH, Service, Text,
 };
-use lictor_cluster::agent_node::VERSION_META;
+use lictor_cluster::node::agent_node::VERSION_META;
 use lictor_gossip::{Member, Members, Status};
 
 const NODE: Uuid = Uuid::from_u128(1);

@@ -15,7 +15,7 @@ use crate::http::{
     transport::ResponseBody,
 };
 use lictor_catalog::Caller;
-use lictor_cluster::own_request::TOKEN_HEADER;
+use lictor_cluster::requests::own_request::TOKEN_HEADER;
 use lictor_rpc::{ErrorKind, HttpRequest, HttpResponse, Pieces};
 
 /// Headers that influence the response. `X-Forwarded-For` is not among them, because `HttpRequest::source` contains its

@@ -12,7 +12,7 @@ use crate::http::{
 };
 use lictor_cluster::{
     Sender,
-    own_request::{RequestError, Routes},
+    requests::own_request::{RequestError, Routes},
 };
 use lictor_rpc::{HttpRequest, HttpResponse, Pending, Pieces};
 

@@ -9,7 +9,7 @@ use crate::http::{
     request::Api,
     routing::route_table::{Found, find},
 };
-use lictor_cluster::own_request::{RequestError, Routes};
+use lictor_cluster::requests::own_request::{RequestError, Routes};
 use lictor_mesh::Servers;
 use lictor_rpc::{HttpRequest, HttpResponse, Pending, Pieces};
 

@@ -17,7 +17,7 @@ use crate::http::{
     transport::{ResponseBody, SharedJson, gzip},
 };
 use lictor_catalog::{Refusal, syntax::decode::Malformed};
-use lictor_cluster::{Contact, WriteError, own_request::ERROR_PREFIX};
+use lictor_cluster::{Contact, WriteError, requests::own_request::ERROR_PREFIX};
 use lictor_local::{ChangeError, Unknown};
 use lictor_rpc::{CallError, ErrorKind, Failure, HttpResponse, Pieces};
 

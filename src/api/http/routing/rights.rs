@@ -27,7 +27,8 @@ use lictor_catalog::{
 };
 use lictor_check::Alias;
 use lictor_cluster::{
-    Acls, AgentTokens, Resolution, TokenPurpose, TokenScope, auth::Rights, own_request::TOKEN_HEADER,
+    Acls, AgentTokens, Resolution, TokenPurpose, TokenScope, auth::Rights,
+    requests::own_request::TOKEN_HEADER,
 };
 use lictor_local::{Cause, Change, ChangeError, Owner, Unknown};
 use lictor_rpc::{Accessor, Actor, Failure};

@@ -5,7 +5,7 @@ use hyper::{HeaderMap, Method, StatusCode};
 use super::Route;
 use crate::http::{request::Api, response::HttpError};
 use lictor_admission::host::SidecarKey;
-use lictor_cluster::own_request::TOKEN_HEADER;
+use lictor_cluster::requests::own_request::TOKEN_HEADER;
 
 /// Replaces the token of a sidecar by that of this host. Any other token stays, also a false one of a sidecar.
 ///

@@ -21,7 +21,7 @@ use crate::http::{
 };
 use lictor_cluster::{
     Sender,
-    own_request::{OwnRequest, RequestError, Routes},
+    requests::own_request::{OwnRequest, RequestError, Routes},
 };
 use lictor_rpc::{ErrorKind, HttpRequest, HttpResponse, Pending, Pieces};
 

@@ -11,7 +11,7 @@ use crate::http::{
     routing::{Enterprise, FILTERED, Requirement::Nothing, Route},
     status::{GatherError, Status, gather},
 };
-use lictor_cluster::own_request::RequestError;
+use lictor_cluster::requests::own_request::RequestError;
 
 /// The route checks no right itself, because each route that it reads checks the token of the caller.
 pub const ROUTES: &[Route] =

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use crate::{
     datacenters::known::Datacenters,
-    own_request::OwnRequest,
+    requests::own_request::OwnRequest,
     tokens::{agent::AgentTokens, purpose::TokenPurpose},
 };
 use lictor_catalog::{CaRoots, Text};

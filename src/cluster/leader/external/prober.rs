@@ -9,7 +9,7 @@ use nix::sys::resource::{Resource, getrlimit};
 use tokio::sync::{Semaphore, watch};
 
 use super::stored;
-use crate::server_member::{ServerMembers, server_members};
+use crate::servers::member::{ServerMembers, server_members};
 use lictor_catalog::Text;
 use lictor_check::{self as check, Definition, ExternalSettings, Guard, GuardedProber, GuardedResult};
 use lictor_gossip::Members;

@@ -13,7 +13,7 @@ use super::{
     stored,
     task::ExternalChecks,
 };
-use crate::{agent_node::is_of_agent, clock::now};
+use crate::{node::agent_node::is_of_agent, time::clock::now};
 use lictor_catalog::{Catalog, Check, Instance, NodeEntry, Register, Text, fold};
 use lictor_io::{mutex::lock, problems::Code};
 use lictor_rpc::Problem;

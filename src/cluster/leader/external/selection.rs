@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::stored::{self, Request};
-use crate::agent_node::is_of_agent;
+use crate::node::agent_node::is_of_agent;
 use lictor_catalog::{Catalog, Check, Node, NodeEntry, fold};
 
 /// Key of the metadata that has the value `true` on the nodes whose checks are run, as for consul-esm.

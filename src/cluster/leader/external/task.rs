@@ -22,7 +22,7 @@ use super::{
     selection::{ESM_LOCK, is_left_to_esm},
     watched::{Finding, Second},
 };
-use crate::{clock::now, leader::term::Term};
+use crate::{leader::term::Term, time::clock::now};
 use lictor_catalog::{Check, Command, Subscribe, Table, Text, Topic, Watcher, fold, wait_until};
 use lictor_check::{ExternalSettings, ProbeResult, is_sensitive};
 use lictor_gossip::Members;

@@ -218,7 +218,7 @@ fn node_is_removed_after_its_agent_has_left() {
 #[test]
 fn node_from_consul_stays_although_an_agent_of_its_name_has_ended() {
     let restored = Check { id: lictor_catalog::RESTORED_SERF_HEALTH.into(), ..Check::default() };
-    let meta = Some([(crate::agent_node::IMPORTED_META, Text::from("dc1"))].into_iter().collect());
+    let meta = Some([(crate::node::agent_node::IMPORTED_META, Text::from("dc1"))].into_iter().collect());
     let node = Node { name: "elm".into(), meta, ..Node::default() };
     let imported = Command::Register(Box::new(Register { node, ..Register::default() }));
     for status in [MemberStatus::Failed, MemberStatus::Left] {

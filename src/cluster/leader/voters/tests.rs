@@ -1,7 +1,7 @@
 //! Tests of changes to the Raft configuration. The changes are applied at once, and time is simulated.
 
 use super::*;
-use crate::clock::now;
+use crate::time::clock::now;
 
 /// A datacenter with the leader 1 and the voters 2 and 3. Node ID and Raft ID of a server are equal at first.
 struct Scene {

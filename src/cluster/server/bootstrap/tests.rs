@@ -3,7 +3,7 @@
 mod sim;
 
 use super::*;
-use crate::clock::now;
+use crate::time::clock::now;
 
 fn id(number: u128) -> Uuid {
     Uuid::from_u128(number)

@@ -26,7 +26,7 @@ use lictor_catalog::{
     Catalog, Command, HostRole, HostWrite, Invitation, Secret,
     acl::{Operation, Resource},
 };
-use lictor_cluster::own_request::OwnRequest;
+use lictor_cluster::requests::own_request::OwnRequest;
 use lictor_io::{random, task::spawn_blocking};
 use lictor_rpc::AgentTls;
 

@@ -13,7 +13,7 @@ use crate::http::{
     routing::Route,
     v1::{discovery::catalog::DATACENTERS_ROUTE, overview::SERVICE_ROUTE},
 };
-use lictor_cluster::own_request::OwnRequest;
+use lictor_cluster::requests::own_request::OwnRequest;
 use lictor_dns::Explanation;
 
 /// Maximum number of other datacenters that are searched for a missing service, the nearest first.

@@ -12,7 +12,7 @@ use crate::http::{
     routing::{AnsweredBy, Enterprise, Requirement::Objects, Route},
 };
 use lictor_catalog::acl::{Operation, Resource};
-use lictor_cluster::own_request::OwnRequest;
+use lictor_cluster::requests::own_request::OwnRequest;
 use lictor_dns::Explanation;
 
 pub(super) const ROUTE: Route = Route::get("/v1/operator/kubernetes/", Objects, |call| Box::pin(list(call)))

@@ -13,7 +13,7 @@ use crate::http::{
     routing::{AnsweredBy, FILTERED, Requirement::Objects, Route},
 };
 use lictor_catalog::{Access, fold};
-use lictor_cluster::own_request::OwnRequest;
+use lictor_cluster::requests::own_request::OwnRequest;
 use lictor_mesh::{
     Subject, Wait,
     xds::{BUILT_IN, ProxyStatus, Selection, State},

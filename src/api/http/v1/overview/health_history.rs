@@ -22,7 +22,7 @@ use crate::http::{
     typed_time::TypedTime,
 };
 use lictor_catalog::Level;
-use lictor_cluster::own_request::{OwnRequest, OwnResponse};
+use lictor_cluster::requests::own_request::{OwnRequest, OwnResponse};
 
 pub const ROUTES: &[Route] = &[
     Route::get(EVENTS_PATH, Objects, |call| Box::pin(events(call))),

@@ -13,20 +13,19 @@ use tokio::{sync::watch, time::sleep_until};
 use uuid::Uuid;
 
 use super::{
-    clock::now,
-    server_choice::{Affiliation, ServerChoice, announced_id, is_foreign},
-    server_member::server_members,
-    server_view::ServerView,
-    state::Cluster,
-    stored_servers::{Fleet, StoredServers},
+    choice::{Affiliation, ServerChoice, announced_id, is_foreign},
+    member::server_members,
+    stored::{Fleet, StoredServers},
+    view::ServerView,
 };
+use crate::{handle::state::Cluster, time::clock::now};
 use lictor_catalog::{Subscribe, Text};
 use lictor_gossip::{Member, Members, Presence, Status};
 use lictor_io::{atomic_file, task::spawn_blocking};
 use lictor_rpc::{Address, ServerIdentity};
 
 /// The datacenter to which this agent belongs.
-pub(super) struct OwnDatacenter {
+pub(crate) struct OwnDatacenter {
     id: watch::Sender<Option<Uuid>>,
     /// `None` without a data directory.
     file: Option<PathBuf>,
@@ -207,7 +206,7 @@ impl Cluster {
         foreign.map(|it| it.name.clone()).collect()
     }
 
-    pub(super) fn is_foreign(&self, member: &Member) -> bool {
+    pub(crate) fn is_foreign(&self, member: &Member) -> bool {
         member.is_server() && is_foreign(member, *self.own_datacenter.id.borrow())
     }
 

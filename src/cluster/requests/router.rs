@@ -14,7 +14,7 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use super::server_member::ServerAddresses;
+use crate::servers::member::ServerAddresses;
 use lictor_catalog::Subscribe;
 use lictor_io::backoff::Backoff;
 use lictor_raft::{Leadership, Raft};

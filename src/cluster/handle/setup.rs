@@ -1,13 +1,13 @@
-//! What the parts of a [`Cluster`](super::Cluster) are created from.
+//! What the parts of a [`Cluster`](crate::Cluster) are created from.
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{
+use crate::{
     datacenters::known::Datacenters,
-    identity::Identity,
+    node::identity::Identity,
     tokens::{acls::AclSettings, agent::AgentTokens},
 };
 use lictor_gossip::Members;

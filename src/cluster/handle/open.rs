@@ -13,15 +13,18 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    admission::Admission,
-    client::ClientAgent,
-    datacenters::{known::Datacenters, replicas::DatacenterReplicas},
-    identity::Identity,
-    known_servers::{OwnDatacenter, follow_servers},
-    server::{Server, ServerSettings},
-    server_view::ServerView,
     setup::Setup,
     state::{Cluster, Role},
+};
+use crate::{
+    client::ClientAgent,
+    datacenters::{known::Datacenters, replicas::DatacenterReplicas},
+    node::{admission::Admission, identity::Identity},
+    server::{Server, ServerSettings},
+    servers::{
+        known::{OwnDatacenter, follow_servers},
+        view::ServerView,
+    },
     tokens::{acls::AclSettings, agent::AgentTokens, dns::DnsToken, resolver::TokenResolver},
 };
 use lictor_gossip::Members;

@@ -7,15 +7,13 @@ use std::{
 
 use tokio::{sync::watch, time::Instant};
 
-use super::{
-    admission::Admission,
+use crate::{
     client::ClientAgent,
     datacenters::{known::Datacenters, replicas::DatacenterReplicas},
-    identity::Identity,
-    known_servers::OwnDatacenter,
+    node::{admission::Admission, identity::Identity},
     replica::Replica,
     server::Server,
-    server_view::ServerView,
+    servers::{known::OwnDatacenter, view::ServerView},
     tokens::{acls::Acls, agent::AgentTokens, resolver::TokenResolver},
 };
 use lictor_catalog::{Text, acl::DefaultPolicy};
@@ -28,35 +26,35 @@ use lictor_rpc::Failure;
 /// The servers of this agent's datacenter. On a server, Raft runs in this process. A client agent sends requests to
 /// servers over RPC.
 pub struct Cluster {
-    pub(super) identity: Arc<Identity>,
-    pub(super) members: watch::Receiver<Members>,
-    pub(super) server_view: Arc<ServerView>,
-    pub(super) role: Role,
-    pub(super) own_datacenter: OwnDatacenter,
-    pub(super) rpc: rpc::Client,
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) members: watch::Receiver<Members>,
+    pub(crate) server_view: Arc<ServerView>,
+    pub(crate) role: Role,
+    pub(crate) own_datacenter: OwnDatacenter,
+    pub(crate) rpc: rpc::Client,
     /// Number of times that a server joined or the leader changed.
-    pub(super) servers_changed: watch::Sender<u64>,
-    pub(super) ready: watch::Sender<bool>,
-    pub(super) admission: Admission,
-    pub(super) resolver: Arc<TokenResolver>,
-    pub(super) supervisor: Supervisor,
-    pub(super) shortage: Shortage,
-    pub(super) data_dir: Option<PathBuf>,
-    pub(super) datacenters: Arc<Datacenters>,
+    pub(crate) servers_changed: watch::Sender<u64>,
+    pub(crate) ready: watch::Sender<bool>,
+    pub(crate) admission: Admission,
+    pub(crate) resolver: Arc<TokenResolver>,
+    pub(crate) supervisor: Supervisor,
+    pub(crate) shortage: Shortage,
+    pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) datacenters: Arc<Datacenters>,
     /// Replicas of the other datacenters. `None` after the start, because a task owns them then.
-    pub(super) datacenter_replicas: Mutex<Option<DatacenterReplicas>>,
-    pub(super) is_mesh_enabled: OnceLock<bool>,
-    pub(super) ignores_central_config: OnceLock<bool>,
-    pub(super) default_intention_policy: OnceLock<Option<DefaultPolicy>>,
+    pub(crate) datacenter_replicas: Mutex<Option<DatacenterReplicas>>,
+    pub(crate) is_mesh_enabled: OnceLock<bool>,
+    pub(crate) ignores_central_config: OnceLock<bool>,
+    pub(crate) default_intention_policy: OnceLock<Option<DefaultPolicy>>,
     /// Security settings that the operator ignores.
-    pub(super) ignored_keys: Mutex<Vec<String>>,
+    pub(crate) ignored_keys: Mutex<Vec<String>>,
     /// The hosts that report health by gossip, because they have no contact with the leader.
-    pub(super) cut_off_hosts: Mutex<Vec<Text>>,
+    pub(crate) cut_off_hosts: Mutex<Vec<Text>>,
     /// When this server has last refused to export the ACLs to a datacenter with older servers.
-    pub(super) export_refused_at: Mutex<Option<Instant>>,
+    pub(crate) export_refused_at: Mutex<Option<Instant>>,
 }
 
-pub(super) enum Role {
+pub(crate) enum Role {
     Server(Arc<Server>),
     Client(Arc<ClientAgent>),
 }

@@ -1,6 +1,7 @@
 //! The service mesh on any agent: whether it is enabled, and the signing of certificates.
 
-use super::{mesh_settings::MeshSettings, router::Sender, sign_error::SignError, state::Cluster};
+use super::{settings::MeshSettings, sign_error::SignError};
+use crate::{handle::state::Cluster, requests::router::Sender};
 use lictor_catalog::{Secret, acl::DefaultPolicy};
 use lictor_rpc::{SignRequest, Signed};
 

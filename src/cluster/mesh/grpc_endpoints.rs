@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{leader::Member, server_member::has_grpc_port, state::Cluster};
+use crate::{handle::state::Cluster, leader::Member, servers::member::has_grpc_port};
 use lictor_catalog::Text;
 use lictor_gossip::Status;
 

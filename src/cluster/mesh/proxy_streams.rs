@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::departures::Departures;
+use super::departures::Departures;
 use lictor_catalog::fold;
 use lictor_io::{mutex::lock, random};
 use lictor_rpc::StreamList;
@@ -107,7 +107,7 @@ impl Drop for OpenStream {
 }
 
 /// Identifies a proxy in 16 bytes, so that the size of a list does not depend on names.
-pub(super) fn proxy_digest(node: &str, proxy_id: &str) -> Uuid {
+pub(crate) fn proxy_digest(node: &str, proxy_id: &str) -> Uuid {
     let node = fold(node);
     let hash = digest(&SHA256, format!("{} {node}{}", node.len(), fold(proxy_id)).as_bytes());
     Uuid::from_slice(&hash.as_ref()[..16]).expect("a UUID has 16 bytes")

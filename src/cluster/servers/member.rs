@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Mutex};
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use super::server_view::ServerView;
+use super::view::ServerView;
 use lictor_catalog::Text;
 use lictor_gossip::{Member, Members, Status};
 use lictor_io::mutex::lock;

@@ -2,14 +2,15 @@
 
 use std::{collections::BTreeSet, future::pending, net::SocketAddr, sync::Arc, time::Duration};
 
-use super::{
-    agent_node::is_shut_down,
+use super::state::{Cluster, Role};
+use crate::{
+    node::agent_node::is_shut_down,
     problems,
-    router::{Consistency, Contact, Place, Rules, Sender},
-    server::metrics::WriteDurations,
-    server::writes::Rights,
-    state::{Cluster, Role},
-    write_error::WriteError,
+    requests::{
+        router::{Consistency, Contact, Place, Rules, Sender},
+        write_error::WriteError,
+    },
+    server::{metrics::WriteDurations, writes::Rights},
 };
 use lictor_catalog::{
     Command, HOST_SHUTDOWN, Key, NodeCoordinate, Reply, RowKey, Secret, Subscribe, Text, fold,

@@ -9,7 +9,7 @@ use hyper::StatusCode;
 use tokio::time::{Instant, timeout};
 use tokio_stream::StreamExt;
 
-use super::{datacenters::datacenter::Datacenter, identity::Identity};
+use crate::{datacenters::datacenter::Datacenter, node::identity::Identity};
 use lictor_catalog::Secret;
 use lictor_rpc as rpc;
 use lictor_rpc::{CallError, ErrorKind, HttpRequest, HttpResponse, Pending, Pieces};

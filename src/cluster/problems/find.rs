@@ -5,12 +5,13 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{
-    data_dir, datacenters,
+use super::overload;
+use crate::{
+    datacenters,
+    handle::state::Cluster,
     leader::{Fault, LostServer},
-    overload,
+    node::data_dir,
     server::reports::{REPORT_INTERVAL, shorten},
-    state::Cluster,
 };
 use lictor_catalog::{Catalog, Check, RESTORED_SERF_HEALTH, Subscribe, Text};
 use lictor_check::HINDERED_MAX;
@@ -24,7 +25,7 @@ use lictor_io::{
 };
 use lictor_rpc::{Problem, ProblemReport};
 
-pub use super::{
+pub use crate::{
     datacenters::problems::{LOST_PRIMARY_PREFIX, follows_from_lost_primary},
     server::reports::FURTHER,
 };
@@ -267,7 +268,7 @@ pub async fn report(cluster: Arc<Cluster>, further: impl Fn() -> Vec<Problem>) {
     }
 }
 
-pub(super) fn metrics(cluster: &Cluster) -> Vec<Metric> {
+pub(crate) fn metrics(cluster: &Cluster) -> Vec<Metric> {
     let problems = known(cluster);
     // The mesh publishes the remaining kind, because it adds the certificates of services.
     let kinds =
