@@ -43,7 +43,7 @@ fn messages_advise_no_key_with_dots() {
 fn loops_that_retry_report_to_the_supervisor() {
     // The configured addresses may be gone for good, an old snapshot does no harm, and an alias check shows its own errors.
     const HARMLESS: [&str; 3] =
-        ["cluster/join/mod.rs", "raft/snapshots/snapshot_store.rs", "cluster/client/followed_nodes.rs"];
+        ["agent/gossip/join.rs", "raft/snapshots/snapshot_store.rs", "cluster/client/followed_nodes.rs"];
     let is_unsupervised = |(file, text): &(PathBuf, String)| {
         let is_harmless = HARMLESS.iter().any(|harmless| file.ends_with(harmless));
         text.contains("will retry")

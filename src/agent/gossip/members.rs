@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
+use super::join::failure;
 use lictor_admission::host::Keeper;
 use lictor_api::http;
 use lictor_catalog::syntax::error_list;
-use lictor_cluster::join::{JoinAddress, failure};
+use lictor_cluster::join::JoinAddress;
 use lictor_gossip::{Kind, Member, Pool, Status};
 
 /// Joins the member at an address, as `/v1/agent/join` does. `own` is the gossip address of this agent. If

@@ -16,7 +16,11 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{events::Events, members::http_member};
+use super::{
+    events::Events,
+    join::{join_again, join_until_success},
+    members::http_member,
+};
 use crate::{history::History, sockets::port_conflict};
 use lictor_admission::host::Keeper;
 use lictor_api::http::{self, AgentEvent};
@@ -26,8 +30,7 @@ use lictor_config::agent::{PoolSettings, Settings};
 use lictor_gossip::{
     self as gossip, BindError, EndReason, Kind, Members, Pool, StartError, Status, Tags, UserEvent,
 };
-use lictor_io::systemd;
-use lictor_io::telemetry::Counter;
+use lictor_io::{systemd, telemetry::Counter};
 use lictor_local::Registrations;
 use lictor_raft::Leadership;
 
@@ -243,7 +246,7 @@ impl Membership {
         }
         let own = self.address();
         let tried = || cluster.server().into_iter().for_each(|server| server.set_joining(false));
-        if joining.join_until_success(&self.pool, "LAN", own, stop, tried).await.is_err() {
+        if join_until_success(joining, &self.pool, "LAN", own, stop, tried).await.is_err() {
             tracing::error!(error = "agent: max join LAN retry exhausted, exiting", "Retry join failed");
             return self.join_failed.cancel();
         }
@@ -252,7 +255,7 @@ impl Membership {
             false => cluster.other_live_servers().is_empty(),
         };
         self.leave_started
-            .run_until_cancelled(joining.join_again(&self.pool, "LAN", own, is_lost, |_| {}))
+            .run_until_cancelled(join_again(joining, &self.pool, "LAN", own, is_lost, |_| {}))
             .await;
     }
 

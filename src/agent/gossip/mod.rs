@@ -3,6 +3,7 @@
 pub(crate) mod blocked_packets;
 pub(crate) mod events;
 pub(crate) mod health_reports;
+mod join;
 pub(crate) mod members;
 pub(crate) mod membership;
 pub(crate) mod metrics;

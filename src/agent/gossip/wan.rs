@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{
+    join::{join_again, join_until_success},
     membership::{self, MemberCounters},
     two_primaries,
 };
@@ -208,12 +209,12 @@ impl Wan {
         };
         let join = async {
             report("no address has accepted a join");
-            if joining.join_until_success(&self.pool, "WAN", self.address, stop, || {}).await.is_err() {
+            if join_until_success(joining, &self.pool, "WAN", self.address, stop, || {}).await.is_err() {
                 tracing::error!(error = "agent: max join WAN retry exhausted, exiting", "Retry join failed");
                 return join_failed.cancel();
             }
             // Each address may belong to another datacenter, so one living member is not enough.
-            joining.join_again(&self.pool, "WAN", self.address, || true, report).await;
+            join_again(joining, &self.pool, "WAN", self.address, || true, report).await;
         };
         // The other datacenter may also join this one.
         let reached = async {

@@ -1,5 +1,4 @@
-//! Finds other members from the addresses in `join` and `retry_join`: at the start, and again when they are lost. Host
-//! names are resolved at each attempt, because their addresses can change.
+//! The addresses in `join` and `retry_join`. Host names are resolved at each attempt, because their addresses can change.
 
 mod command;
 mod provider;
@@ -13,10 +12,8 @@ use std::{
 
 use futures_util::future::join_all;
 use tokio::process::Command;
-use tokio_util::sync::CancellationToken;
 
-use lictor_gossip::{JoinOutcome, Pool, Status};
-use lictor_io::{backoff::Backoff, net};
+use lictor_io::net;
 
 pub use provider::Provider;
 
@@ -56,21 +53,10 @@ pub struct JoinSettings {
     pub retries_max: u32,
 }
 
-/// Error returned when the last permitted attempt to join has failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Exhausted;
-
 /// Timeout for resolving one host name, so that the others are resolved, too.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of addresses used of one host name or command. Further ones are ignored.
 const ADDRESSES_MAX: usize = 64;
-/// Minimum pause between two attempts, also if the configuration has less.
-const INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// The first pauses between attempts, if the configured one is longer. The members may be starting, too, or be busy
-/// with many other joins.
-const FIRST_PAUSES: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::MAX);
-/// Interval at which an agent checks whether it must join again, unless the pause between attempts is shorter.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Default for JoinSettings {
     fn default() -> Self {
@@ -182,127 +168,9 @@ async fn addresses_of_command(command: Command, default_port: u16) -> Result<Vec
     if found.is_empty() { Err("printed no address".into()) } else { Ok(found) }
 }
 
-/// Returns whether a pool has another living server. Between datacenters, it must belong to another one.
-fn is_connected(pool: &Pool, cluster: &str, own: SocketAddr) -> bool {
-    let members = pool.members().borrow().clone();
-    let datacenter = members.values().find(|member| member.address == own).and_then(|own| own.tag("dc"));
-    let mut servers = members.values().filter(|member| member.is_server() && member.status == Status::Alive);
-    servers
-        .any(|server| if cluster == "WAN" { server.tag("dc") != datacenter } else { server.address != own })
-}
-
 impl JoinSettings {
-    /// Tries to join until one member accepts. `cluster` is the name of the pool in the log: LAN or WAN. `own` is the
-    /// address of this agent, which is ignored. If there is no other address, the agent does not need to join. Calls
-    /// `attempted` after each attempt.
-    ///
-    /// # Errors
-    /// Returns an error after the last permitted attempt has failed.
-    pub async fn join_until_success(
-        &self,
-        pool: &Pool,
-        cluster: &str,
-        own: SocketAddr,
-        stop: &CancellationToken,
-        attempted: impl Fn(),
-    ) -> Result<(), Exhausted> {
-        let mut failed = 0;
-        let mut was_unneeded = false;
-        loop {
-            let resolved = stop.run_until_cancelled(self.resolve(own.port())).await;
-            let Some((mut addresses, mut errors)) = resolved else { return Ok(()) };
-            let has_addresses = !addresses.is_empty();
-            addresses.retain(|address| *address != own);
-            if errors.is_empty() && has_addresses && addresses.is_empty() {
-                attempted();
-                return Ok(());
-            }
-            tracing::debug!(?addresses, "trying to join members");
-            let outcomes = pool.join(addresses).await;
-            attempted();
-            let joined = outcomes.iter().filter(|(_, outcome)| outcome.is_ok()).count();
-            errors.extend(outcomes.into_iter().filter_map(failure));
-            if joined > 0 {
-                tracing::info!(
-                    cluster,
-                    num_agents = joined,
-                    "Join cluster completed. Synced with initial agents"
-                );
-                return Ok(());
-            }
-            failed += 1;
-            if self.retries_max > 0 && failed > self.retries_max {
-                return Err(Exhausted);
-            }
-            let pause = self.pause_after(failed);
-            // The addresses may be those of replaced servers, which would fill the log forever.
-            let is_unneeded =
-                self.retries_max == 0 && *pool.admitted().borrow() && is_connected(pool, cluster, own);
-            if !is_unneeded || !was_unneeded {
-                tracing::warn!(
-                    cluster,
-                    retry_interval = lictor_catalog::syntax::format_duration(pause.as_nanos() as i64),
-                    error = errors.join("; "),
-                    "Join cluster failed, will retry"
-                );
-            }
-            was_unneeded = is_unneeded;
-            if stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Returns the pause after this number of failed attempts. With a limit of attempts, it is always the configured one,
-    /// so that the agent does not give up sooner.
-    fn pause_after(&self, failed: u32) -> Duration {
-        let early = if self.retries_max == 0 { FIRST_PAUSES.pause(failed - 1) } else { Duration::MAX };
-        self.interval.min(early).max(INTERVAL_MIN)
-    }
-
-    /// Joins the addresses at which no living member is, whenever `is_needed` returns true, until the pool ends. The
-    /// number of attempts has no limit, because an agent that has run must not stop for a fault of others. Calls
-    /// `attempted` with the errors of each attempt.
-    pub async fn join_again(
-        &self,
-        pool: &Pool,
-        cluster: &str,
-        own: SocketAddr,
-        is_needed: impl Fn() -> bool,
-        attempted: impl Fn(&str),
-    ) {
-        let interval = self.interval.max(INTERVAL_MIN);
-        let (mut pause, mut logged) = (CHECK_INTERVAL, String::new());
-        loop {
-            tokio::time::sleep(pause.min(interval)).await;
-            if pool.ended().borrow().is_some() {
-                return;
-            }
-            if !is_needed() {
-                pause = CHECK_INTERVAL;
-                logged.clear();
-                continue;
-            }
-            pause = interval;
-            let (mut addresses, mut errors) = self.resolve(own.port()).await;
-            let members = pool.members().borrow().clone();
-            let is_alive =
-                |address| members.values().any(|it| it.address == address && it.status == Status::Alive);
-            addresses.retain(|address| *address != own && !is_alive(*address));
-            let outcomes = pool.join(addresses).await;
-            let joined = outcomes.iter().filter(|(_, outcome)| outcome.is_ok()).count();
-            errors.extend(outcomes.into_iter().filter_map(failure));
-            let error = errors.join("; ");
-            attempted(&error);
-            if joined == 0 && !error.is_empty() && error != logged {
-                tracing::warn!(cluster, error, "failed to join the configured addresses again, will retry");
-            }
-            logged = error;
-        }
-    }
-
     /// Returns the current socket addresses, and the errors of host names that cannot be resolved.
-    async fn resolve(&self, default_port: u16) -> (Vec<SocketAddr>, Vec<String>) {
+    pub async fn resolve(&self, default_port: u16) -> (Vec<SocketAddr>, Vec<String>) {
         let (mut addresses, mut errors) = (Vec::new(), Vec::new());
         for configured in &self.addresses {
             match configured.resolve(default_port).await {
@@ -314,22 +182,9 @@ impl JoinSettings {
     }
 }
 
-/// Returns Consul's text for a join that has failed.
-pub fn failure((address, outcome): JoinOutcome) -> Option<String> {
-    Some(format!("Failed to join {address}: {}", outcome.err()?))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn first_pauses_are_shorter_unless_the_attempts_are_limited() {
-        for (retries_max, expected) in [(0, [1, 2, 16, 30, 30]), (3, [30; 5])] {
-            let settings = JoinSettings { retries_max, ..JoinSettings::default() };
-            assert_eq!([1, 2, 5, 6, 999].map(|failed| settings.pause_after(failed).as_secs()), expected);
-        }
-    }
 
     #[test]
     fn addresses_of_members_are_parsed() {

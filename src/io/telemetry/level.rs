@@ -8,9 +8,8 @@ use tracing_subscriber::filter::Targets;
 
 /// The Rust modules that belong to a part of lictor other than their crate. Operators see the names of the parts in the
 /// log, and can give a part its own level, as in `INFO,lictor::rpc=DEBUG`.
-const PARTS: [(&str, &str); 9] = [
+const PARTS: [(&str, &str); 8] = [
     ("agent", "lictor_admission"),
-    ("agent", "lictor_cluster::join"),
     ("agent", "lictor_consul"),
     ("cli", "lictor_io::net::relay"),
     ("http", "lictor_api"),
@@ -73,12 +72,7 @@ mod tests {
     #[test]
     fn level_of_a_part_covers_its_modules_in_all_crates() {
         let filter = log_filter("warn,lictor::agent=debug").unwrap();
-        for module in [
-            "lictor_agent::tasks",
-            "lictor_admission::admit",
-            "lictor_cluster::join",
-            "lictor_consul::data_dir",
-        ] {
+        for module in ["lictor_agent::tasks", "lictor_admission::admit", "lictor_consul::data_dir"] {
             assert!(filter.would_enable(module, &Level::DEBUG), "{module}");
             assert_eq!(part_of(module), "agent");
         }
