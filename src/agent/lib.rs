@@ -36,11 +36,10 @@ use lictor_admission::host::{Joins, Keeper, standing::Objection};
 use lictor_api::audit::AuditLog;
 use lictor_catalog::Subscribe;
 use lictor_check::Runner;
-use lictor_cluster::{ClusterTasks, Identity, node::data_dir::DataDir};
+use lictor_cluster::{ClusterTasks, Identity, node::data_dir::DataDir, problems::Code};
 use lictor_config::agent::Settings;
 use lictor_io::{
     clock,
-    problems::Code,
     supervisor::Supervisor,
     task::{SpawnBoxed, spawn_until},
     telemetry::Telemetry,

@@ -55,11 +55,10 @@ mod wire;
 
 pub use coordinates::Coordinates;
 pub use counters::Counters;
-pub use driver::BindError;
-pub use driver::VISIT;
 pub use driver::interface::{Encryption, EndReason, JoinOutcome, Settings as PoolSettings, StartError};
 #[cfg(feature = "sim")]
 pub use driver::light::LightPools;
+pub use driver::{BindError, MEMBER_NOT_VERIFIED, MEMBERS_NOT_SAVED, VISIT};
 pub use keyring::{Key, Keyring, Operation, ParseKeyError, Refusal, Report};
 pub use machine::{
     Effect, Machine, PoolEvent, Query, RequestError, RequestId, TooLarge, UnknownMember, UserEvent,

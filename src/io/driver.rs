@@ -13,8 +13,7 @@ use tokio::{sync::watch, time::sleep};
 use crate::{
     backoff::Backoff,
     clock::next_round,
-    problems::Code,
-    supervisor::{Job, Supervisor},
+    supervisor::{Job, ProblemName, Supervisor},
 };
 
 /// The schedule of one piece of background work.
@@ -41,6 +40,8 @@ pub enum Run {
     Failed(String),
 }
 
+/// The problem of a run of background work that does not end.
+pub const WORK_HANGS: ProblemName = ProblemName("work_hangs");
 /// Time after which a run of background work is a problem. It is not cancelled, because it may be halfway through a change.
 const RUN_TIME_MAX: Duration = Duration::from_secs(120);
 
@@ -83,13 +84,13 @@ impl Driver {
     }
 
     /// Makes runs that keep failing a problem with this code.
-    pub fn reporting(self, code: Code) -> Driver {
+    pub fn reporting(self, code: impl Into<ProblemName>) -> Driver {
         Driver { results: Some(self.supervisor.job(code)), ..self }
     }
 
     /// Never returns. The compiler can prove that the future is `Send` only if `work` owns all that it captures.
     pub async fn run<R: Into<Run>>(self, mut work: impl AsyncFnMut() -> R) {
-        let hangs = self.supervisor.job(Code::WorkHangs);
+        let hangs = self.supervisor.job(WORK_HANGS);
         let mut failures = 0;
         if let Some(period) = self.period.filter(|_| self.changes.is_empty()) {
             next_round(period).await;
@@ -206,13 +207,13 @@ mod tests {
         let supervisor = Supervisor::default();
         let result = watch::Sender::new(None);
         let driver =
-            Driver::new(&supervisor, "testing").on_change(result.subscribe()).reporting(Code::WritesFail);
+            Driver::new(&supervisor, "testing").on_change(result.subscribe()).reporting(ProblemName("fails"));
         let mut runs =
             pin!(driver.run(async || result.subscribe().wait_for(Option::is_some).await.unwrap().unwrap()));
         for (next, time, expected) in [
             (None, RUN_TIME_MAX - STEADY, None),
-            (None, STEADY, Some((Code::WorkHangs, "testing"))),
-            (Some(Err("full")), GRACE, Some((Code::WritesFail, "full"))),
+            (None, STEADY, Some((WORK_HANGS, "testing"))),
+            (Some(Err("full")), GRACE, Some((ProblemName("fails"), "full"))),
             (Some(Ok(())), 2 * RUN_TIME_MAX, None),
         ] {
             result.send_replace(next);

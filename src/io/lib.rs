@@ -37,7 +37,6 @@ pub mod mutex;
 pub mod net;
 pub mod pace;
 pub mod plain_text;
-pub mod problems;
 pub mod random;
 pub mod rate;
 pub mod shortage;

@@ -12,18 +12,22 @@ use std::{
 use chrono::{DateTime, Utc};
 use tokio::time::Instant;
 
-use crate::{clock, mutex::lock, problems::Code};
+use crate::{clock, mutex::lock};
 
 /// The jobs of one agent. Clones share them.
 #[derive(Clone, Default)]
 pub struct Supervisor(Arc<Mutex<Vec<Weak<JobState>>>>);
+
+/// The name of a row in the table of problems, which the crate `cluster` has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProblemName(pub &'static str);
 
 /// The handle with which one loop reports its results. Clones share it. Its failures end with the last clone.
 #[derive(Clone)]
 pub struct Job(Arc<JobState>);
 
 struct JobState {
-    code: Code,
+    code: ProblemName,
     /// By the part of the work that fails. The key is empty if the work has no parts.
     failing: Mutex<BTreeMap<String, Failing>>,
 }
@@ -41,7 +45,7 @@ pub struct Cause {
 /// Work that has failed for long enough.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    pub code: Code,
+    pub code: ProblemName,
     pub since: DateTime<Utc>,
     /// The latest cause.
     pub cause: Cause,
@@ -62,8 +66,8 @@ const ATTEMPT_AGE_MAX: Duration = Duration::from_secs(35);
 
 impl Supervisor {
     /// Returns a job whose failures are problems with this code.
-    pub fn job(&self, code: Code) -> Job {
-        let job = Arc::new(JobState { code, failing: Mutex::default() });
+    pub fn job(&self, code: impl Into<ProblemName>) -> Job {
+        let job = Arc::new(JobState { code: code.into(), failing: Mutex::default() });
         let mut jobs = lock(&self.0);
         jobs.retain(|job| job.strong_count() > 0);
         jobs.push(Arc::downgrade(&job));
@@ -181,6 +185,7 @@ mod tests {
 
     use super::*;
 
+    const CODE: ProblemName = ProblemName("testing");
     const SECOND: Duration = Duration::from_secs(1);
 
     fn causes(supervisor: &Supervisor) -> Vec<String> {
@@ -190,7 +195,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn equal_failures_of_several_jobs_are_one_problem() {
         let supervisor = Supervisor::default();
-        let jobs = ["same", "other", "same"].map(|cause| (supervisor.job(Code::WritesFail), cause));
+        let jobs = ["same", "other", "same"].map(|cause| (supervisor.job(CODE), cause));
         jobs.iter().for_each(|(job, cause)| job.failed(cause));
         advance(GRACE).await;
         assert_eq!(causes(&supervisor), ["same", "other"]);
@@ -201,7 +206,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failure_is_a_problem_after_the_grace_and_until_a_success() {
         let supervisor = Supervisor::default();
-        let job = supervisor.job(Code::WritesFail);
+        let job = supervisor.job(CODE);
         job.failed("first");
         advance(GRACE - SECOND).await;
         job.failed("second");
@@ -222,7 +227,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn fault_that_has_occurred_is_a_problem_at_once_and_ends_by_itself() {
         let supervisor = Supervisor::default();
-        let job = supervisor.job(Code::HttpLimitReached);
+        let job = supervisor.job(CODE);
         for _ in 0..2 {
             assert!(job.occurred("total", "first") && !job.occurred("total", "second"));
             assert_eq!(causes(&supervisor), ["second"]);
@@ -234,7 +239,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn each_part_has_its_own_start() {
         let supervisor = Supervisor::default();
-        let job = supervisor.job(Code::WritesFail);
+        let job = supervisor.job(CODE);
         let set = |parts: &[&str]| job.set(parts.iter().map(|it| (it.to_string(), Cause::new(it))).collect());
         set(&["db", "web"]);
         advance(GRACE).await;
@@ -245,7 +250,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn attempts_are_a_problem_only_while_they_keep_failing() {
         let supervisor = Supervisor::default();
-        let job = supervisor.job(Code::WritesFail);
+        let job = supervisor.job(CODE);
         let attempt = |part: &str, error: Option<&str>| job.attempted(|| part.into(), error.map(Into::into));
         attempt("sessions", Some("full"));
         advance(GRACE).await;

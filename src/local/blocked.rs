@@ -11,10 +11,9 @@ use lictor_catalog::{
     acl::{Operation, Resource, Right},
     fold,
 };
-use lictor_cluster::{DnsToken, TokenScope, now};
+use lictor_cluster::{DnsToken, TokenScope, now, problems::Code};
 use lictor_io::{
     mutex::lock,
-    problems::Code,
     supervisor::{Cause, Job},
 };
 

@@ -27,8 +27,8 @@ use lictor_catalog::{
     Command, Key, NodeEntry, Reply, SERF_HEALTH, Service, Subscribe, Topic, WakeReason, Watcher, fold,
 };
 use lictor_check::CheckUpdate;
-use lictor_cluster::{ClientAgent, Cluster, WriteError, affects_all_calls, now, read_node};
-use lictor_io::{pace::QUICK, problems::Code};
+use lictor_cluster::{ClientAgent, Cluster, WriteError, affects_all_calls, now, problems::Code, read_node};
+use lictor_io::pace::QUICK;
 use lictor_rpc::{Attribution, CallError};
 
 /// Interval at which services that are critical for too long are removed.

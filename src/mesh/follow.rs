@@ -17,10 +17,10 @@ use super::{
     table::{FeedKey, REPLACEABLE_AFTER, SharedFeed, chain_bytes},
 };
 use lictor_catalog::Secret;
+use lictor_cluster::problems::Code;
 use lictor_io::{
     clock::next_round,
     mutex::lock,
-    problems::Code,
     supervisor::{Cause, Job},
     task::SpawnBoxed,
 };

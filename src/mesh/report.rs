@@ -6,8 +6,11 @@ use uuid::Uuid;
 
 use super::{state::Mesh, subject::Kind, table::KIND_MAX};
 use lictor_catalog::{Rotation, Text};
-use lictor_cluster::{Cluster, problems};
-use lictor_io::{mutex::lock, problems::Code, telemetry::Metric};
+use lictor_cluster::{
+    Cluster,
+    problems::{self, Code},
+};
+use lictor_io::{mutex::lock, telemetry::Metric};
 use lictor_local::Registrations;
 use lictor_rpc::Problem;
 

@@ -13,7 +13,8 @@ use super::{
     table::{FeedKey, short_digest},
 };
 use lictor_catalog::msgpack;
-use lictor_io::{atomic_file, mutex::lock, problems::Code, task::spawn_blocking};
+use lictor_cluster::problems::Code;
+use lictor_io::{atomic_file, mutex::lock, task::spawn_blocking};
 
 #[derive(Serialize, Deserialize)]
 enum StoredFeed {

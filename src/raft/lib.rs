@@ -58,24 +58,17 @@ use uuid::Uuid;
 
 use self::stop_reason::StopReason;
 use crate::publish::{Published, Waiters};
-use elections::election;
-use elections::election_task;
-use elections::processes;
+use elections::{election, election_task, processes};
 use lictor_catalog::{Catalog, Subscribe, Subscription, Topic};
 use lictor_io::{
     mutex::lock,
-    problems::Code,
-    supervisor::{Job, Supervisor},
+    supervisor::{Job, ProblemName, Supervisor},
     task::{spawn, spawn_blocking},
     threads::{Executor, ReservedThread},
 };
-use messaging::answer;
-use messaging::network;
+use messaging::{answer, network};
 use snapshots::snapshot_store;
-use storage::compaction;
-use storage::disk_space;
-use storage::log;
-use storage::open::Storage;
+use storage::{compaction, disk_space, log, open::Storage};
 use writes::batch;
 
 pub use configuration::{Change, Server};
@@ -92,7 +85,7 @@ pub use snapshots::archive::{
     read_archive, read_archive_part, write_archive, write_archive_as,
 };
 pub use snapshots::archive_consul::{detect_consul_archive, pack_consul_snapshot, read_consul_archive};
-pub use state_machine::RecentChanges;
+pub use state_machine::{RecentChanges, SNAPSHOT_NOT_SAVED};
 pub use storage::appends::Appends;
 pub use storage::recover::Recovery;
 pub use types::Types;
@@ -115,6 +108,9 @@ pub struct Settings {
     /// Writes are rejected while the disk has less free space than this.
     pub free_bytes_min: u64,
 }
+
+/// The problem of writes that keep failing.
+pub const WRITES_FAIL: ProblemName = ProblemName("writes_fail");
 
 impl Settings {
     /// Returns the settings of a server that stores nothing on disk.
@@ -295,7 +291,7 @@ impl Raft {
             processes: processes::Processes::default(),
             counters,
             sampler: Arc::new(Mutex::new(sampler)),
-            failed_writes: supervisor.job(Code::WritesFail),
+            failed_writes: supervisor.job(WRITES_FAIL),
             supervisor,
             must_rejoin,
             peer,

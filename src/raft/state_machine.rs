@@ -26,8 +26,7 @@ use crate::publish::{Published, Publisher, Waiters};
 use lictor_catalog::{Catalog, Command, Journal, Reply, Restore, RowKey, Topic};
 use lictor_io::{
     mutex::lock,
-    problems::Code,
-    supervisor::{Job, Supervisor},
+    supervisor::{Job, ProblemName, Supervisor},
     task::spawn_blocking,
     telemetry::Counter,
 };
@@ -49,6 +48,9 @@ pub struct StateMachine {
 /// The rows that were changed last, for agents that have a replica. Clones share their state.
 #[derive(Clone, Default)]
 pub struct RecentChanges(Arc<Mutex<Journal>>, HealthJournal, Arc<OnceLock<ErasureHandler>>);
+
+/// The problem of a snapshot that cannot be saved.
+pub const SNAPSHOT_NOT_SAVED: ProblemName = ProblemName("snapshot_not_saved");
 
 impl RecentChanges {
     /// Returns a lock on the journal. It may contain changes that are not published yet.
@@ -114,7 +116,7 @@ impl StateMachine {
             publisher: Publisher::new(published, waiters),
             changes: RecentChanges::default(),
             snapshots_written: Arc::default(),
-            saves: supervisor.job(Code::SnapshotNotSaved),
+            saves: supervisor.job(SNAPSHOT_NOT_SAVED),
             supervisor,
             snapshots,
             log,

@@ -83,7 +83,7 @@ pub use message::{
 };
 pub use name_report::{HostNames, NameReport, NameUse, SharedNames, TimerRemoval};
 pub use probe::{ProbeRequest, ProbeResponse};
-pub use problem::{Problem, ProblemReport};
+pub use problem::{Problem, ProblemReport, ProblemRow};
 pub use replica::{ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, pack_rows, unpack_rows};
 pub use replica_connection::ReplicaStream;
 pub use rows::Rows;

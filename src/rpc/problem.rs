@@ -6,14 +6,13 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use lictor_catalog::Text;
-use lictor_io::problems::{Code, Kind};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Problem {
     /// A label of the metric `lictor.problems`.
     pub kind: Cow<'static, str>,
-    /// The name of the [`Code`]. Empty in an entry that replaces others.
+    /// The name of its [`ProblemRow`]. Empty in an entry that replaces others.
     pub code: Cow<'static, str>,
     /// The agent that has the fault. Empty if it concerns the datacenter.
     pub node: Text,
@@ -27,6 +26,16 @@ pub struct Problem {
     pub omitted: usize,
 }
 
+/// The declaration of one problem, in the table of the crate `cluster`.
+pub struct ProblemRow {
+    pub kind: &'static str,
+    pub name: &'static str,
+    /// What is wrong. It names no node and no service.
+    pub summary: &'static str,
+    /// What an operator can do.
+    pub advice: &'static str,
+}
+
 /// All problems of a client agent. It replaces the last report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -38,28 +47,27 @@ pub struct ProblemReport {
 
 impl Problem {
     /// Returns a problem with the summary and the advice of its code.
-    pub fn new(code: Code, node: &Text) -> Problem {
-        Problem::with_summary(code, node, code.row().summary)
+    pub fn new(code: impl Into<&'static ProblemRow>, node: &Text) -> Problem {
+        let row = code.into();
+        Problem::with_summary(row, node, row.summary)
     }
 
     /// Returns a problem with a more detailed summary, and the advice of its code.
-    pub fn with_summary(code: Code, node: &Text, summary: impl Display) -> Problem {
-        Problem::with_text(code, node, format!("{summary}; {}", code.row().advice))
+    pub fn with_summary(code: impl Into<&'static ProblemRow>, node: &Text, summary: impl Display) -> Problem {
+        let row = code.into();
+        Problem::with_text(row, node, format!("{summary}; {}", row.advice))
     }
 
     /// Returns a problem whose text has a cause or a remedy that is more precise than the advice of its code.
-    pub fn with_text(code: Code, node: &Text, text: impl Into<String>) -> Problem {
+    pub fn with_text(code: impl Into<&'static ProblemRow>, node: &Text, text: impl Into<String>) -> Problem {
+        let row = code.into();
         Problem {
-            kind: code.kind().row().name.into(),
-            code: code.row().name.into(),
+            kind: row.kind.into(),
+            code: row.name.into(),
             node: node.clone(),
             text: text.into(),
             ..Problem::default()
         }
-    }
-
-    pub fn is(&self, kind: Kind) -> bool {
-        self.kind == kind.row().name
     }
 
     /// Returns whether both are the same problem.

@@ -10,8 +10,8 @@ use crate::{
     decide::ephemeral::{Absences, Sighting},
 };
 use lictor_catalog::{Catalog, Secret, Subscribe, Text, fold_key};
-use lictor_cluster::{Server, now};
-use lictor_io::{pace::SLOW, problems::Code};
+use lictor_cluster::{Server, now, problems::Code};
+use lictor_io::pace::SLOW;
 use lictor_rpc::{HostAction, HostRequest, HostResponse};
 
 /// Maximum number of removals at the same time.

@@ -19,13 +19,11 @@ use crate::context::Context;
 use crate::restore::trial::with_mesh_of;
 use crate::seed::{SEED_FILE, SNAPSHOT_FILE, Seed};
 use lictor_catalog::{HostWrite, NewHost, Subscribe, Table, wait_until};
-use lictor_cluster::{Server, unix_nanos};
+use lictor_cluster::{Server, problems::Code, unix_nanos};
 use lictor_io::{
     atomic_file,
     pace::{PATIENT_RETRIES, SLOW},
-    plain_text,
-    problems::Code,
-    random,
+    plain_text, random,
     task::spawn_blocking,
 };
 

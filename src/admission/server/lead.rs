@@ -26,9 +26,9 @@ use lictor_catalog::{
     AclRow, AclWrite, Catalog, Command, HostWrite, RotationStep, SecretsWrite, ServicesAuthority,
     SharedSecrets, Subscribe, Table, changes_of, federation::FederationWrite, syntax::first_names,
 };
-use lictor_cluster::{Server, now};
+use lictor_cluster::{Server, now, problems::Code};
 use lictor_gossip::{Kind, Status};
-use lictor_io::{clock, pace::STEADY, problems::Code, random};
+use lictor_io::{clock, pace::STEADY, random};
 use lictor_rpc::KeyStep;
 
 /// Time for one step of a rotation, after which it is a problem.

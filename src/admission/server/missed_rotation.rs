@@ -11,8 +11,9 @@ use uuid::Uuid;
 
 use crate::context::Context;
 use lictor_catalog::{Catalog, Subscribe, Text, fold_key};
+use lictor_cluster::problems::Code;
 use lictor_gossip::Status;
-use lictor_io::{net::Stream, pace::SLOW, problems::Code, supervisor::Cause};
+use lictor_io::{net::Stream, pace::SLOW, supervisor::Cause};
 use lictor_raft::Raft;
 use lictor_rpc::{ConnectError, SecretsConnection, Wait};
 

@@ -4,10 +4,8 @@ use std::sync::Arc;
 
 use crate::context::Context;
 use lictor_catalog::{Subscribe, Table, changes_of};
-use lictor_io::{
-    pace::{QUICK, SLOW},
-    problems::Code,
-};
+use lictor_cluster::problems::Code;
+use lictor_io::pace::{QUICK, SLOW};
 use lictor_raft::Raft;
 
 /// Follows the invited servers in the catalog. Never returns.

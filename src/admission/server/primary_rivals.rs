@@ -10,7 +10,8 @@ use crate::{
     host::{Keeper, stored::authorities},
     restore::search::{Leader, Search, trusting_only},
 };
-use lictor_io::{mutex::lock, pace::SLOW, problems::Code};
+use lictor_cluster::problems::Code;
+use lictor_io::{mutex::lock, pace::SLOW};
 
 /// The tag with which a primary server names a server of another set, in the pool of all datacenters.
 pub(super) const RIVAL_TAG: &str = "lictor_rival";

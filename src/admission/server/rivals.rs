@@ -20,11 +20,11 @@ use crate::{
     },
 };
 use lictor_catalog::{Subscribe, Table, changes_of};
+use lictor_cluster::problems::Code;
 use lictor_io::{
     atomic_file,
     mutex::lock,
     pace::{SLOW, STEADY},
-    problems::Code,
     supervisor::Job,
     task::spawn_blocking,
 };

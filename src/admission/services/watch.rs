@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use super::records::Records;
 use crate::{context::Context, host::Keeper};
+use lictor_cluster::problems::Code;
 use lictor_io::{
     clock::{self, next_round},
     pace::SLOW,
-    problems::Code,
     task::spawn_blocking,
 };
 

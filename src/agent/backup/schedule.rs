@@ -20,14 +20,13 @@ use super::{
 };
 use lictor_api::http;
 use lictor_catalog::Subscribe;
-use lictor_cluster::{Cluster, Server};
+use lictor_cluster::{Cluster, Server, problems::Code};
 use lictor_config::backup_settings::{DirectoryMistake, Settings};
 use lictor_io::{
     backoff::Backoff,
     clock,
     health_timers::REPLICA_LAG_MAX,
     mutex::lock,
-    problems::Code,
     supervisor::{GRACE, Job},
     task::spawn_blocking,
 };

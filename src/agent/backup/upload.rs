@@ -10,11 +10,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::state::{Backups, Last};
 use lictor_check::run_command;
+use lictor_cluster::problems::Code;
 use lictor_config::backup_settings::{FILE_PLACEHOLDER, Settings, Upload};
 use lictor_io::{
     backoff::Backoff,
     mutex::lock,
-    problems::Code,
     supervisor::{GRACE, Job, Supervisor},
     task::spawn_blocking,
 };

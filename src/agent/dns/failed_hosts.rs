@@ -8,13 +8,10 @@ use std::{
 use tokio::time::sleep;
 
 use crate::gossip::health_reports::{Receiver, is_cut_off};
-use lictor_cluster::{Cluster, now};
+use lictor_cluster::{Cluster, now, problems::Code};
 use lictor_dns::{CatalogState, Published};
 use lictor_gossip::Pool;
-use lictor_io::{
-    health_timers::{DOUBT_DELAY, EVIDENCE_INTERVAL, WRITE_WAIT},
-    problems::Code,
-};
+use lictor_io::health_timers::{DOUBT_DELAY, EVIDENCE_INTERVAL, WRITE_WAIT};
 use lictor_local::Registrations;
 use lictor_raft::Raft;
 

@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lictor_cluster::{Cluster, TokenScope};
-use lictor_io::{clock::next_round, problems::Code};
+use lictor_cluster::{Cluster, TokenScope, problems::Code};
+use lictor_io::clock::next_round;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 

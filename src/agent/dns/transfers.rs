@@ -23,9 +23,11 @@ use lictor_catalog::{
     Command, ReadRules, Subscribe, Table, TokenError, Topic, Watcher, ZoneSettings, ZoneWrite,
     is_newer_serial,
 };
-use lictor_cluster::{Cluster, RETENTION_TIME, Rights, Sender, Server, TokenScope, unix_nanos};
+use lictor_cluster::{
+    Cluster, RETENTION_TIME, Rights, Sender, Server, TokenScope, problems::Code, unix_nanos,
+};
 use lictor_dns::{self as dns, Notifier, Primary};
-use lictor_io::{problems::Code, task::spawn_blocking};
+use lictor_io::task::spawn_blocking;
 use lictor_raft::{Leadership, Proposer};
 use lictor_rpc::Attribution;
 

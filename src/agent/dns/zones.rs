@@ -8,10 +8,10 @@ use std::{
 use arc_swap::ArcSwap;
 use tokio::{sync::Notify, time};
 
+use lictor_cluster::problems::Code;
 use lictor_dns::{Settings, StaticZones, ZoneFiles, ZoneLoadEvent};
 use lictor_io::{
     mutex::lock,
-    problems::Code,
     supervisor::{Cause, Supervisor},
     task::spawn_blocking,
 };

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use lictor_cluster::problems::Code;
 use lictor_gossip::Pool;
-use lictor_io::{clock::next_round, problems::Code, supervisor::Supervisor};
+use lictor_io::{clock::next_round, supervisor::Supervisor};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of probes that are judged together.

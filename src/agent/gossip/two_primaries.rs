@@ -6,11 +6,10 @@ use futures_util::future::join_all;
 use lictor_gossip::Pool;
 
 use lictor_catalog::Text;
-use lictor_cluster::Cluster;
+use lictor_cluster::{Cluster, problems::Code};
 use lictor_io::{
     driver::{Driver, Run},
     pace::{SLOW, STEADY},
-    problems::Code,
 };
 
 /// The tag of the servers of a primary datacenter, in the pool of all datacenters.

@@ -29,10 +29,10 @@ use lictor_admission::{
     host::Keeper,
 };
 use lictor_catalog::{Catalog, Coordinate, Subscribe, Table, Text, Topic, Watcher, fold, wait_until};
-use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer, ServerView};
+use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer, ServerView, problems::Code};
 use lictor_config::agent::{PoolSettings, Settings};
 use lictor_gossip::{DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status};
-use lictor_io::{backoff::Backoff, problems::Code, shortage::is_shortage, supervisor::Job};
+use lictor_io::{backoff::Backoff, shortage::is_shortage, supervisor::Job};
 use lictor_raft::Raft;
 use lictor_rpc as rpc;
 

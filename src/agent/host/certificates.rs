@@ -2,11 +2,11 @@
 
 use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
 
+use lictor_cluster::problems::Code;
 use lictor_io::{
     clock::{self, next_round},
     file_watch::FileWatch,
     net::tls::{Certificate, Tls},
-    problems::Code,
     supervisor::Supervisor,
     task::spawn_blocking,
     telemetry::Metric,

@@ -11,6 +11,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 
+use lictor_cluster::problems::Code;
 use lictor_config::is_this_agent;
 use lictor_dns::{LINK_ADDRESS, Recursion, Recursor, RecursorProtocol, Settings};
 use lictor_io::{
@@ -18,7 +19,6 @@ use lictor_io::{
     host,
     mutex::lock,
     net::{name_servers, own_addresses},
-    problems::Code,
     supervisor::Supervisor,
     task::spawn_blocking,
 };

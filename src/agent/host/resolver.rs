@@ -5,8 +5,9 @@ use std::{process::Stdio, sync::Arc, time::Duration};
 use tokio::{process::Command, time::timeout};
 
 use super::resolv_conf::HostRecursors;
+use lictor_cluster::problems::Code;
 use lictor_dns::{CatalogState, HttpsQueries, Published, has_preferences};
-use lictor_io::{clock::next_round, net::lookup, problems::Code, supervisor::Supervisor};
+use lictor_io::{clock::next_round, net::lookup, supervisor::Supervisor};
 
 /// Time between two lookups through the resolver of the host.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(15);

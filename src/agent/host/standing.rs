@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::shared::Shared;
 use lictor_admission::host::standing::Objection;
-use lictor_io::problems::Code;
+use lictor_cluster::problems::Code;
 
 /// Lets a removed host leave, so that its name is free. It keeps running, because it may be the name server of its host.
 /// Other objections end the agent. Never returns on an invited host.

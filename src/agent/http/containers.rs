@@ -2,7 +2,7 @@
 
 use crate::shared::Shared;
 use lictor_api::http::{ContainerLabel, ExplainedContainer};
-use lictor_io::problems::Code;
+use lictor_cluster::problems::Code;
 use lictor_rpc::Problem;
 use lictor_sources::containers::{LabelReport, Report};
 

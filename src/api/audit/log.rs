@@ -21,10 +21,10 @@ use super::{
     line::{Missing, Notice, encode},
     queue::{Now, Priority, Queue},
 };
+use lictor_cluster::problems::Code;
 use lictor_io::{
     clock, disk,
     mutex::lock,
-    problems::Code,
     supervisor::{Job, Supervisor},
     task::spawn_blocking,
     telemetry::{Counter, LogFile, LogFileSettings, Metric},

@@ -5,7 +5,8 @@ use std::{net::IpAddr, time::Duration};
 use tokio::{sync::watch, time::timeout};
 use tonic::Status;
 
-use lictor_io::{net::tls::HandshakeLog, problems::Code, supervisor::Supervisor};
+use lictor_cluster::problems::Code;
+use lictor_io::{net::tls::HandshakeLog, supervisor::Supervisor};
 
 #[derive(Default)]
 pub struct Quotas {

@@ -9,11 +9,11 @@ use std::{
 use tokio::time::{Instant, sleep};
 
 use lictor_admission::decide::address::{Choice, Network};
+use lictor_cluster::problems::Code;
 use lictor_config::{AddressSource, Config};
 use lictor_io::{
     atomic_file,
     net::{InterfaceKind, has_address, own_addresses, source_for},
-    problems::Code,
     supervisor::Supervisor,
 };
 

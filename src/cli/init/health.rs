@@ -11,8 +11,9 @@ use crate::{
     output::print_error,
 };
 use lictor_api::http::status::Problem;
+use lictor_cluster::problems::Code;
 use lictor_config::Config;
-use lictor_io::{pace::wait_until, problems::Code};
+use lictor_io::pace::wait_until;
 
 /// Why the agent is not a healthy member.
 enum Obstacle {

@@ -18,12 +18,14 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::outages::{Outage, ProbeError};
-use crate::replica::{Feed, Replica};
+use crate::{
+    problems::Code,
+    replica::{Feed, Replica},
+};
 use lictor_catalog::Text;
 use lictor_io::{
     clock,
     mutex::lock,
-    problems::Code,
     supervisor::{self, Cause, Job, Supervisor},
     task::spawn,
     telemetry::{Counter, Metric},
@@ -200,7 +202,7 @@ impl Datacenter {
             && start.elapsed() >= RUMOUR_TIME
         {
             let cause = Cause::new(format!("datacenter {name}"));
-            return Some(supervisor::Failure { code: Code::DatacenterNotInGossip, since, cause });
+            return Some(supervisor::Failure { code: Code::DatacenterNotInGossip.into(), since, cause });
         }
         if self.has_usable_replica() {
             return None;
@@ -213,7 +215,7 @@ impl Datacenter {
             _ if !self.has_servers() => None,
             Some(Outage { since, cause }) if cause != ProbeError::NoLeader => {
                 let cause = Cause::new(format!("datacenter {name}: {cause}"));
-                Some(supervisor::Failure { code: Code::DatacenterUnreachable, since, cause })
+                Some(supervisor::Failure { code: Code::DatacenterUnreachable.into(), since, cause })
             }
             _ => self.supervisor.failures().pop(),
         }

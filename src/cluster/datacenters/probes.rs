@@ -11,9 +11,9 @@ use super::{
     known::Datacenters,
     outages::{Outages, ProbeError, Starts},
 };
-use crate::{handle::state::Cluster, requests::own_request::OwnRequest};
+use crate::{handle::state::Cluster, problems::Code, requests::own_request::OwnRequest};
 use lictor_catalog::{Secret, Text};
-use lictor_io::{atomic_file, clock, mutex::lock, pace::STEADY, problems::Code, task::spawn_blocking};
+use lictor_io::{atomic_file, clock, mutex::lock, pace::STEADY, task::spawn_blocking};
 use lictor_rpc::ErrorKind;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);

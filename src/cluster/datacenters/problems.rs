@@ -4,9 +4,9 @@ use chrono::{DateTime, Utc};
 use tokio::time::Instant;
 
 use super::outages::Outage;
-use crate::{handle::state::Cluster, pki::CertificateInfo};
+use crate::{handle::state::Cluster, pki::CertificateInfo, problems::Code};
 use lictor_catalog::{Catalog, Subscribe, Text};
-use lictor_io::{mutex::lock, problems::Code};
+use lictor_io::mutex::lock;
 use lictor_rpc::Problem;
 
 /// The start of the text of [`Code::PrimaryUnreachable`]. The name of the datacenter and a space follow.

@@ -19,13 +19,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{datacenter::Datacenter, known::Datacenters};
 use crate::{
+    problems::Code,
     replica::{Action, Observed, Replica, ReplicaSettings, Selection},
     tokens::dns::DnsToken,
 };
 use lictor_catalog::Text;
 use lictor_io::{
     atomic_file,
-    problems::Code,
     supervisor::{Job, Supervisor},
     task::{spawn, spawn_blocking},
 };

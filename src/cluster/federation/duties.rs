@@ -9,6 +9,7 @@ use super::{
     link::{GREETING_TIMEOUT, Link, LinkError, Progress},
     messages::{Action, Greeting, Outcome},
 };
+use crate::problems::Code;
 use lictor_catalog::{
     Subscribe, Table, Text, Watcher,
     federation::{PrimaryRole, VERSION},
@@ -16,7 +17,6 @@ use lictor_catalog::{
 use lictor_io::{
     mutex::lock,
     pace::{SLOW, STEADY},
-    problems::Code,
     random,
 };
 use lictor_raft::Leadership;

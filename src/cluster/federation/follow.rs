@@ -8,6 +8,7 @@ use super::{
     link::{Link, LinkError, now},
     messages::{Action, COPY_TIMEOUT, Follow, Outcome, Response},
 };
+use crate::problems::Code;
 use lictor_catalog::{
     Subscribe, Table, Topic, Watcher,
     federation::{CopyStep, DataVersion, FederationWrite, GlobalData, PrimaryRole},
@@ -17,7 +18,6 @@ use lictor_io::{
     backoff::Backoff,
     mutex::lock,
     pace::{MODERATE, QUICK, SLOW},
-    problems::Code,
 };
 
 /// Average time between two requests while data changes.

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     datacenters::{datacenter::Datacenter, known::Datacenters},
+    problems::Code,
     replica::RETENTION_TIME,
     requests::own_request::OwnRequest,
     tokens::{agent::AgentTokens, purpose::TokenPurpose},
@@ -31,7 +32,7 @@ use lictor_catalog::{
     ACLS, ANONYMOUS, Answer, AnyRecord, Catalog, Command, Export, RecordKey, Row, Subscribe, Table, Text,
     Topic, Watcher,
 };
-use lictor_io::{backoff::Backoff, mutex::lock, problems::Code, supervisor::Job};
+use lictor_io::{backoff::Backoff, mutex::lock, supervisor::Job};
 use lictor_raft::encoded::{decode_export, row_bytes};
 
 /// Copies tables of the primary datacenter. Clones share the status, which is that of the ACLs.

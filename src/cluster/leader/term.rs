@@ -2,11 +2,10 @@
 
 use std::{mem::discriminant, sync::Arc};
 
-use crate::{time::agreed_date::AgreedDate, write_events::WriteEvents};
+use crate::{problems::Code, time::agreed_date::AgreedDate, write_events::WriteEvents};
 use lictor_catalog::{Catalog, Command, Key, Reply, Subscribe, Subscription, Topic, fold};
 use lictor_io::{
     driver::Driver,
-    problems::Code,
     supervisor::{Job, Supervisor},
     task::spawn,
 };

@@ -18,6 +18,7 @@ use super::{
     voters::{Action, Description, Health, Input, Server, Voters},
 };
 use crate::{
+    problems::Code,
     server::{
         poll::Poll,
         reports::{Reporter, Reports},
@@ -32,7 +33,6 @@ use lictor_gossip::{Members, Pool, Status};
 use lictor_io::{
     mutex::lock,
     pace::STEADY,
-    problems::Code,
     random,
     supervisor::{Cause, Job},
     task::SpawnBoxed,

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::overload;
+use super::{Code, Kind, overload};
 use crate::{
     datacenters,
     handle::state::Cluster,
@@ -18,12 +18,11 @@ use lictor_check::HINDERED_MAX;
 use lictor_io::{
     clock::next_round,
     mutex::lock,
-    problems::{Code, Kind, Row},
     shortage::{Episode, REMEMBERED_FOR},
     supervisor::Failure,
     telemetry::Metric,
 };
-use lictor_rpc::{Problem, ProblemReport};
+use lictor_rpc::{Problem, ProblemReport, ProblemRow};
 
 pub use crate::{
     datacenters::problems::{LOST_PRIMARY_PREFIX, follows_from_lost_primary},
@@ -51,8 +50,9 @@ const WRITER_AGE_MAX: Duration = Duration::from_secs(20);
 /// Returns the problems of this agent that the others learn from its reports.
 fn shared(cluster: &Cluster) -> Vec<Problem> {
     let (node, tls) = (&cluster.identity.node_name, cluster.rpc.connector().tls.as_ref());
-    let mut problems: Vec<_> = cluster.supervisor.failures().iter().map(|it| of_failure(it, node)).collect();
-    problems.extend(cluster.datacenters.failures().iter().map(|failure| of_failure(failure, node)));
+    let mut problems: Vec<_> =
+        cluster.supervisor.failures().iter().filter_map(|it| of_failure(it, node)).collect();
+    problems.extend(cluster.datacenters.failures().iter().filter_map(|failure| of_failure(failure, node)));
     problems.extend(datacenters::problems::ignored_setting(cluster));
     problems.extend(cluster.shortage.current().map(|episode| of_shortage(&episode, node)));
     if tls.is_some_and(|tls| tls.has_expired_certificate()) {
@@ -181,7 +181,7 @@ fn of_overloaded_servers(cluster: &Cluster) -> Vec<Problem> {
 
 /// Adds the members that have [`SHORTAGE_TAG`], and whose report has not arrived.
 fn add_announced_shortages(cluster: &Cluster, problems: &mut Vec<Problem>) {
-    let shortages = problems.iter().filter(|problem| problem.is(Kind::OutOfResources));
+    let shortages = problems.iter().filter(|problem| Kind::OutOfResources.has(problem));
     let reported = BTreeSet::from_iter(shortages.map(|problem| &problem.node));
     let members = cluster.members().borrow().clone();
     let announcing = members.values().filter(|it| it.status.is_present() && it.tag(SHORTAGE_TAG).is_some());
@@ -213,7 +213,7 @@ fn of_awaited_agents(catalog: &Catalog) -> Option<Problem> {
 /// Adds what other agents have reported, if this is a server.
 fn add_reported(cluster: &Cluster, problems: &mut Vec<Problem>) {
     for problem in cluster.server().map(|server| server.reported_problems()).unwrap_or_default() {
-        let is_own = problem.node == cluster.identity.node_name && !problem.is(Kind::HostCopied);
+        let is_own = problem.node == cluster.identity.node_name && !Kind::HostCopied.has(&problem);
         if !is_own && !problems.iter().any(|known| known.is_same(&problem)) {
             problems.push(problem);
         }
@@ -279,7 +279,7 @@ pub(crate) fn metrics(cluster: &Cluster) -> Vec<Metric> {
 /// Returns the number of the problems of one kind.
 pub fn metric(kind: Kind, problems: &[Problem]) -> Metric {
     let help = "Problems of this agent, by kind. The leader also counts those of the other servers and of the datacenter.";
-    let count = problems.iter().filter(|problem| problem.is(kind)).count();
+    let count = problems.iter().filter(|problem| kind.has(problem)).count();
     Metric::gauge("lictor.problems", help, count as f64).with("kind", kind.row().name)
 }
 
@@ -308,15 +308,16 @@ fn lags_of_other_datacenters(cluster: &Cluster) -> impl Iterator<Item = Problem>
     })
 }
 
-fn of_failure(Failure { code, since, cause }: &Failure, own: &Text) -> Problem {
-    let Row { summary, advice, .. } = code.row();
+fn of_failure(Failure { code, since, cause }: &Failure, own: &Text) -> Option<Problem> {
+    let code = Code::named(code.0)?;
+    let ProblemRow { summary, advice, .. } = code.row();
     let what = format!("{summary} (since {})", since.format("%F %T UTC"));
     let node = if cause.node.is_empty() { own.clone() } else { cause.node.as_str().into() };
-    Problem {
+    Some(Problem {
         service: cause.service.as_str().into(),
         full_text: format!("{what}: {}; {advice}", cause.text),
-        ..Problem::with_summary(*code, &node, what)
-    }
+        ..Problem::with_summary(code, &node, what)
+    })
 }
 
 fn of_shortage(Episode { since, cause, .. }: &Episode, node: &Text) -> Problem {

@@ -4,9 +4,9 @@
 
 use std::{collections::VecDeque, time::Duration};
 
+use super::Code;
 use lictor_catalog::Text;
 use lictor_gossip::Member;
-use lictor_io::problems::Code;
 use lictor_rpc::{Actor, Problem};
 
 /// Name of the tag of an overloaded server. Its value lists the causes.

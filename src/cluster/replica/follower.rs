@@ -29,6 +29,7 @@ use super::{
 };
 use crate::{
     client::node_cache::NodeCache,
+    problems::Code,
     tokens::dns::{DnsToken, MissingRights},
 };
 use lictor_catalog::{
@@ -38,7 +39,6 @@ use lictor_catalog::{
 use lictor_io::{
     health_timers::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL},
     mutex::lock,
-    problems::Code,
     supervisor::Supervisor,
     task::spawn_blocking,
     telemetry::Metric,

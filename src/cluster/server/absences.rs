@@ -7,10 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::node::agent_node::is_shut_down;
+use crate::{node::agent_node::is_shut_down, problems::Code};
 use lictor_catalog::{Catalog, NODE_MAINTENANCE, Text, fold};
 use lictor_gossip::{Members, Presence, Status};
-use lictor_io::problems::Code;
 use lictor_rpc::Problem;
 
 /// The absent hosts by their names, each with the start of its absence.

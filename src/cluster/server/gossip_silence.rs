@@ -13,10 +13,10 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::{Server, poll::POLL_INTERVAL, survey_task::LEADER_WAIT};
-use crate::leader::Term;
+use crate::{leader::Term, problems::Code};
 use lictor_catalog::fold_key;
 use lictor_gossip::{Pool, Presence, Status};
-use lictor_io::{driver::Driver, health_timers::GOSSIP_SILENCE_MAX, mutex::lock, problems::Code};
+use lictor_io::{driver::Driver, health_timers::GOSSIP_SILENCE_MAX, mutex::lock};
 
 /// How long this server and the leader have had no response to their gossip, as of the last check.
 #[derive(Default)]

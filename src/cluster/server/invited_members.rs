@@ -12,6 +12,7 @@ use super::{Server, doubtful_members::DoubtfulMembers, reports::shorten};
 use crate::{
     node::agent_node::{is_claimed_by, is_of_agent},
     now,
+    problems::Code,
 };
 use lictor_catalog::{Catalog, Key, Subscribe, Table, Topic, changes_of};
 use lictor_gossip::{Member, Members, Status};
@@ -19,7 +20,6 @@ use lictor_io::{
     driver::Driver,
     mutex::lock,
     pace::{QUICK, SLOW},
-    problems::Code,
     supervisor::Cause,
 };
 use lictor_rpc::Problem;

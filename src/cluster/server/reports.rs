@@ -102,8 +102,7 @@ pub const FURTHER: &str = " more of this kind; `lictor status` on each host list
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::now;
-    use lictor_io::problems::Code;
+    use crate::{now, problems::Code};
 
     fn problem(code: Code, node: &str) -> Problem {
         Problem::new(code, &node.into())

@@ -9,8 +9,9 @@ use std::{
 };
 
 use super::{Server, reports::shorten};
+use crate::problems::Code;
 use lictor_catalog::{RoleFault, Subscribe, Text};
-use lictor_io::{clock::now, driver::Driver, mutex::lock, problems::Code};
+use lictor_io::{clock::now, driver::Driver, mutex::lock};
 use lictor_rpc::Problem;
 
 /// The time at which each current fault began, by service and role.

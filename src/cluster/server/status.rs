@@ -10,6 +10,7 @@ use super::{
 use crate::{
     leader::{Fault, Health, LostServer, lost_servers},
     node::identity::COMPATIBLE_VERSION,
+    problems::Code,
     servers::member::server_members,
     time::clock::now,
 };
@@ -18,7 +19,6 @@ use lictor_io::{
     clock,
     mutex::lock,
     pace::{RAPID, poll},
-    problems::Code,
 };
 use lictor_raft as raft;
 use lictor_raft::{Leadership, ServerId};

@@ -6,11 +6,9 @@ use data_encoding::HEXLOWER;
 use ring::digest::{Context, SHA256};
 
 use super::{agent::AgentTokens, purpose::TokenPurpose};
+use crate::problems::Code;
 use lictor_catalog::{Catalog, Secret, Subscribe};
-use lictor_io::{
-    problems::Code,
-    supervisor::{Job, Supervisor},
-};
+use lictor_io::supervisor::{Job, Supervisor};
 use lictor_raft::Raft;
 
 /// The token for DNS of this agent. Clones share it.

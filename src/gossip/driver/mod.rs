@@ -46,7 +46,6 @@ use self::{
     socket::Sockets,
     stream::StreamError,
 };
-pub use self::{keys::load_keyring, socket::BindError};
 use super::{
     Control, Effect, JournalEntry, Keyring, Machine, Members, PoolEvent, RequestError, RequestId, Seal,
     member_journal::MemberJournal, seal,
@@ -56,11 +55,16 @@ use lictor_io::{
     clock::{self, now},
     mutex::lock,
     net::{self, Accept},
-    problems::Code,
-    supervisor::{Cause, Job},
+    supervisor::{Cause, Job, ProblemName},
 };
+
+pub use self::{keys::load_keyring, socket::BindError};
 pub use stream::VISIT;
 
+/// The problem of a member whose record cannot be verified.
+pub const MEMBER_NOT_VERIFIED: ProblemName = ProblemName("member_not_verified");
+/// The problem of members that cannot be saved.
+pub const MEMBERS_NOT_SAVED: ProblemName = ProblemName("members_not_saved");
 /// Maximum size of a packet including encryption. It is small enough to avoid IP fragmentation.
 const PACKET_BYTES_MAX: usize = 1400;
 /// Maximum number of packets processed before timers run, so that a flood does not block them.
@@ -232,8 +236,8 @@ impl Driver {
             admitted,
             keys: KeyringOperations::new(settings.encryption.keyring),
             has_journal: journal.is_some(),
-            saves: shared.supervisor.job(Code::MembersNotSaved),
-            impostors: shared.supervisor.job(Code::MemberNotVerified),
+            saves: shared.supervisor.job(MEMBERS_NOT_SAVED),
+            impostors: shared.supervisor.job(MEMBER_NOT_VERIFIED),
             journal,
             unsaved: Vec::new(),
             save_at: None,

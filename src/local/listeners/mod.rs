@@ -14,14 +14,13 @@ use tokio::time::{sleep, timeout};
 use super::registrations::Registrations;
 use early::{EarlyRuns, may_fail_early};
 use lictor_catalog::Key;
-use lictor_cluster::now;
+use lictor_cluster::{now, problems::Code};
 use lictor_io::{
     clock::next_round,
     net::{
         listeners::{Listeners, Protocol},
         own_addresses,
     },
-    problems::Code,
 };
 
 /// Interval at which the ports of the checks are looked up.

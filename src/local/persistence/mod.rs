@@ -40,11 +40,10 @@ use super::{
 };
 use lictor_catalog::Key;
 use lictor_check::{Kind, Resumption};
-use lictor_cluster::now;
+use lictor_cluster::{now, problems::Code};
 use lictor_io::{
     clock,
     mutex::lock,
-    problems::Code,
     supervisor::{self, Supervisor},
     task::spawn_blocking,
     worker::{self, Receiver},

@@ -15,8 +15,8 @@ use crate::{
     instance::Fault,
     plan::{Step, plan},
 };
-use lictor_cluster::{Cluster, now};
-use lictor_io::{backoff::Backoff, net::Stream, problems::Code, supervisor::Job};
+use lictor_cluster::{Cluster, now, problems::Code};
+use lictor_io::{backoff::Backoff, net::Stream, supervisor::Job};
 use lictor_local::Registrations;
 
 const RETRIES: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_secs(2));

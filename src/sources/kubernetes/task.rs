@@ -20,11 +20,8 @@ use super::{
 };
 use crate::faults::Faults;
 use lictor_catalog::{Command, RowKey, Subscribe, Table, Text, Topic, WakeReason, Watcher};
-use lictor_cluster::{Cluster, Term};
-use lictor_io::{
-    problems::Code,
-    supervisor::{Cause, Job},
-};
+use lictor_cluster::{Cluster, Term, problems::Code};
+use lictor_io::supervisor::{Cause, Job};
 use lictor_raft::{Leadership, Raft};
 
 /// Maximum number of changes that wait for the catalog. Further ones delay the watches.

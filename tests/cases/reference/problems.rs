@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs};
 
 use super::page::{check, table};
 use crate::support::repository;
-use lictor_io::problems::{Code, Kind, KindRow, Severity};
+use lictor_cluster::problems::{Code, Kind, KindRow, Severity};
 
 fn kinds(is_wanted: impl Fn(&KindRow) -> bool) -> BTreeSet<&'static str> {
     Kind::ALL.iter().map(|kind| kind.row()).filter(|kind| is_wanted(kind)).map(|kind| kind.name).collect()

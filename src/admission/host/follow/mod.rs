@@ -30,13 +30,12 @@ use super::{
 };
 use crate::{context::Context, decide::progress::Progress};
 use lictor_catalog::{HostAgent, Secret, Subscribe, Table, changes_of};
-use lictor_cluster::{ServerView, now};
+use lictor_cluster::{ServerView, now, problems::Code};
 use lictor_gossip::{Kind, OpenError, Pool, Status, UserEvent};
 use lictor_io::{
     driver::Run,
     mutex::lock,
     pace::{PATIENT_RETRIES, QUICK, SLOW, STEADY, URGENT_RETRIES},
-    problems::Code,
     supervisor::Job,
 };
 use lictor_rpc::{HostSecrets, NoSecrets, SecretsRequest, SecretsResponse};

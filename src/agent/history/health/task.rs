@@ -21,9 +21,9 @@ use super::{
 use lictor_api::http::{
     CheckHistory, EventList, HealthHistory, HistoryQuery, InstanceList, Position, Reading, Time,
 };
+use lictor_cluster::problems::Code;
 use lictor_io::{
     clock,
-    problems::Code,
     supervisor::{Job, Supervisor},
     task::spawn_blocking,
 };

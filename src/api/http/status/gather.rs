@@ -18,7 +18,7 @@ use crate::http::{
     health_history::{CheckHistory, CheckList},
     names::NameOutage,
 };
-use lictor_io::problems::{Code, Kind};
+use lictor_cluster::problems::{Code, Kind};
 
 /// The routes of an agent, as one caller sees them.
 pub trait Source {

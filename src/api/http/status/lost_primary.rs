@@ -1,8 +1,7 @@
 //! Leaves out the problems that only follow from a lost primary datacenter. Metrics still count them.
 
 use super::problem::Problem;
-use lictor_cluster::problems::{FURTHER, LOST_PRIMARY_PREFIX, follows_from_lost_primary};
-use lictor_io::problems::Code;
+use lictor_cluster::problems::{Code, FURTHER, LOST_PRIMARY_PREFIX, follows_from_lost_primary};
 
 /// Puts a lost primary datacenter first, and removes its consequences.
 pub(crate) fn remove_consequences(problems: &mut Vec<Problem>) {

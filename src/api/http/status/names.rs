@@ -6,7 +6,7 @@ use super::{
     services::{Condition, ServiceHealth},
 };
 use crate::http::names::NameOutage;
-use lictor_io::problems::Code;
+use lictor_cluster::problems::Code;
 
 /// Maximum number of services in the status, and of notes about names. Further services are only counted.
 const LISTED_MAX: usize = 50;

@@ -1,7 +1,7 @@
 //! Corrects the advice for the problems that overloaded servers cause.
 
 use super::problem::Problem;
-use lictor_io::problems::Code;
+use lictor_cluster::problems::Code;
 
 /// The problems that an overload can cause, and whose advice names ports, disks or stopped servers.
 const SYMPTOMS: [Code; 11] = [

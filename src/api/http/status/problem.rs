@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use lictor_cluster::problems::OTHER_REPLICA_PREFIX;
-use lictor_io::problems::{Code, Kind, Severity};
+use lictor_cluster::problems::{Code, Kind, OTHER_REPLICA_PREFIX, Severity};
 
 /// A fault that no health check shows, or a note.
 #[derive(Clone, Debug, Serialize, Deserialize)]

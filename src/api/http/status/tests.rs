@@ -8,7 +8,7 @@ use super::{
 };
 use crate::http::health_history::{CheckHistory, Time};
 use lictor_catalog::Level;
-use lictor_io::problems::{Code, Severity};
+use lictor_cluster::problems::{Code, Severity};
 
 fn member(name: &str, role: &str, status: u8) -> Member {
     let tags = json!({"role": role, "port": "8300", "lictor": "0.4.0"});

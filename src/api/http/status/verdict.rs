@@ -14,7 +14,7 @@ use super::{
     versions::{AgentVersions, VersionCount, VersionScope},
 };
 use crate::http::health_history::CheckHistory;
-use lictor_io::problems::{Code, Kind};
+use lictor_cluster::problems::{Code, Kind};
 
 /// The response of `/v1/agent/status`, and the output of `lictor status -format=json`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{member::Member, problem::Problem};
 use lictor_catalog::syntax::first_names;
-use lictor_io::problems::Code;
+use lictor_cluster::problems::Code;
 
 /// Maximum number of versions that a note names. It counts the others.
 const VERSIONS_MAX: usize = 5;
@@ -205,7 +205,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use lictor_io::problems::Severity;
+    use lictor_cluster::problems::Severity;
 
     /// Returns a member from the words `NAME ROLE VERSION STATUS`. The version `-` means a missing tag. A name such
     /// as `oak.dc2` has the datacenter.

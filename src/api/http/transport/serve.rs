@@ -31,12 +31,12 @@ use crate::http::{
     routing::{RateLimiter, Router},
     settings::{Settings, UnixSocket},
 };
+use lictor_cluster::problems::Code;
 use lictor_io::{
     net::{
         self, LimitReached, ReadWrite,
         tls::{self, HandshakeLog, Tls},
     },
-    problems::Code,
     task::SpawnBoxed,
 };
 

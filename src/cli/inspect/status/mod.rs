@@ -26,7 +26,8 @@ use lictor_api::http::{
     Time,
     status::{Problem, Status, Verdict},
 };
-use lictor_io::{pace::STEADY, problems::Code};
+use lictor_cluster::problems::Code;
+use lictor_io::pace::STEADY;
 
 #[derive(Args)]
 pub struct Arguments {

@@ -6,7 +6,7 @@ use lictor_api::http::{
     Time,
     status::{Condition, Counts, FailingCheck, List, Problem, Server, ServiceHealth, Status},
 };
-use lictor_io::problems::{Kind, Severity};
+use lictor_cluster::problems::{Kind, Severity};
 
 /// Maximum number of nodes that one line names.
 const NAMES_MAX: usize = 10;
@@ -184,7 +184,7 @@ fn or_dash(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lictor_io::problems::Code;
+    use lictor_cluster::problems::Code;
 
     const TERMINAL: Layout = Layout { columns: Some(80) };
 

@@ -18,6 +18,7 @@ use crate::{
     datacenters::known::Datacenters,
     leader::{from_primary::CopyState, term::Term},
     pki::{IntermediateRequest, create_key},
+    problems::Code,
     tokens::resolver::TokenResolver,
 };
 use lictor_catalog::{
@@ -28,7 +29,6 @@ use lictor_io::{
     driver::Run,
     mutex::lock,
     pace::{PATIENT_RETRIES, QUICK},
-    problems::Code,
     task::spawn_blocking,
 };
 use lictor_raft::Raft;

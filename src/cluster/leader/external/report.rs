@@ -13,9 +13,9 @@ use super::{
     stored,
     task::ExternalChecks,
 };
-use crate::{node::agent_node::is_of_agent, time::clock::now};
+use crate::{node::agent_node::is_of_agent, problems::Code, time::clock::now};
 use lictor_catalog::{Catalog, Check, Instance, NodeEntry, Register, Text, fold};
-use lictor_io::{mutex::lock, problems::Code};
+use lictor_io::mutex::lock;
 use lictor_rpc::Problem;
 
 /// Start of each text about a check that nobody runs.

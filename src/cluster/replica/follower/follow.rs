@@ -10,9 +10,9 @@ use super::{
     receive::Fault,
     retry::{RETRY, Retry},
 };
-use crate::replica::retention::Retention;
+use crate::{problems::Code, replica::retention::Retention};
 use lictor_catalog::{COMMAND_VERSION, Secret};
-use lictor_io::{backoff::Backoff, mutex::lock, problems::Code, supervisor::Supervisor};
+use lictor_io::{backoff::Backoff, mutex::lock, supervisor::Supervisor};
 use lictor_rpc::{CallError, ReplicaRequest};
 
 /// Pauses until this agent asks again whether the catalog has become small enough. They grow only while it has no

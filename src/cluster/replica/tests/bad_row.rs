@@ -6,12 +6,9 @@ use arc_swap::ArcSwap;
 use tokio::time::{advance, pause, resume};
 
 use super::*;
-use crate::{Replica, ReplicaSettings};
+use crate::{Replica, ReplicaSettings, problems::Code};
 use lictor_catalog::{NodeCoordinate, NodeEntry, Reply, Text};
-use lictor_io::{
-    problems::Code,
-    supervisor::{GRACE, Supervisor},
-};
+use lictor_io::supervisor::{GRACE, Supervisor};
 use lictor_rpc as rpc;
 use lictor_rpc::{Failure, Pending, Pieces, ReplicaEnd, ReplicaParts};
 
@@ -98,7 +95,7 @@ async fn row_that_cannot_be_applied_is_a_problem() {
     };
     timeout(100 * DEADLINE, is_problem).await.unwrap();
     let failure = supervisor.failures().remove(0);
-    assert_eq!(failure.code, Code::ReplicaRowInvalid);
+    assert_eq!(failure.code, Code::ReplicaRowInvalid.into());
     assert!(failure.cause.text.contains("missing"), "{failure:?}");
     assert!(state.borrow().is_unusable && !follower.is_finished());
 }

@@ -15,8 +15,8 @@ use lictor_catalog::{
     fold,
 };
 use lictor_check::cut_output;
+use lictor_cluster::problems::Code;
 use lictor_dns::{ExplainedInstance, Explanation};
-use lictor_io::problems::Code;
 
 /// Key of the metadata with the project of an instance whose name comes from Compose.
 const PROJECT_KEY: &str = "compose-project";

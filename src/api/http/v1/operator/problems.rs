@@ -12,8 +12,7 @@ use lictor_catalog::{
     acl::{Operation, Resource},
     syntax::first_names,
 };
-use lictor_cluster::problems;
-use lictor_io::problems::{Code, Kind};
+use lictor_cluster::problems::{self, Code, Kind};
 use lictor_rpc::Problem;
 
 pub const AGENT_ROUTES: &[Route] =
@@ -81,7 +80,7 @@ pub(crate) fn visible<'a>(call: &Call, problem: &'a Problem) -> (&'a str, &'a st
     let Problem { node, service, text, full_text, .. } = problem;
     let may_read = |resource, name: &str| name.is_empty() || call.may_list(resource, name);
     let has_node = may_read(Resource::Node, node);
-    let has_services = match problem.is(Kind::HostMissing) {
+    let has_services = match Kind::HostMissing.has(problem) {
         true => has_node && service.split(',').all(|name| may_read(Resource::Service, name)),
         false => may_read(Resource::Service, service),
     };
@@ -103,7 +102,7 @@ fn list(call: &Call, mut problems: Vec<Problem>) -> Outcome {
     problems.extend(api.agent.container_notes());
     let listed = |problem: &Problem| {
         let (node, text) = visible(call, problem);
-        let names_service = problem.is(Kind::ContainerNote) && text == problem.full_text;
+        let names_service = Kind::ContainerNote.has(problem) && text == problem.full_text;
         let service = names_service.then(|| problem.service.to_string());
         status::Problem { service, ..status::Problem::reported(&problem.kind, &problem.code, node, text) }
     };

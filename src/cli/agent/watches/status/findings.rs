@@ -10,8 +10,7 @@ use lictor_api::http::status::{Condition, Problem, ServiceHealth, Status};
 use lictor_catalog::{
     Access, Catalog, Check, HOST_SHUTDOWN, Health, NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE, fold,
 };
-use lictor_cluster::problems::FURTHER;
-use lictor_io::problems::{Code, Kind};
+use lictor_cluster::problems::{Code, FURTHER, Kind};
 
 /// What one round of a watch has found.
 #[derive(Default)]

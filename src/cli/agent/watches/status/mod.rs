@@ -27,9 +27,9 @@ use crate::client::{Client, Request, Visibility};
 use lictor_agent::TestWatches;
 use lictor_api::http::{WatchTest, status::Status};
 use lictor_catalog::Subscribe;
-use lictor_cluster::{Cluster, Identity};
+use lictor_cluster::{Cluster, Identity, problems::Code};
 use lictor_config::{Handler, Watch, WatchTarget};
-use lictor_io::{clock::now, driver::Driver, pace::SLOW, problems::Code, supervisor::Job};
+use lictor_io::{clock::now, driver::Driver, pace::SLOW, supervisor::Job};
 
 /// Maximum time for the program or the request of one message. The delivery has failed after that, and is retried.
 const DELIVERY_LIMIT: Duration = Duration::from_secs(45);

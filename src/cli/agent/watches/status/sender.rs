@@ -7,9 +7,8 @@ use ring::digest::{SHA256, digest};
 
 use super::tracker::Duty;
 use lictor_api::http::status::Status;
-use lictor_cluster::Cluster;
+use lictor_cluster::{Cluster, problems::Code};
 use lictor_config::{Handler, Watch};
-use lictor_io::problems::Code;
 
 /// Name of the gossip tag with the IDs of a server's status watches.
 pub const TAG: &str = "lictor_watch";

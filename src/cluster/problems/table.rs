@@ -3,10 +3,16 @@
 //! A group is a kind: its text for the manual, its name, its severity, and whether the metric `lictor.problems` counts it.
 //! A row has a code, what is wrong, and what an operator can do. Released names never change.
 //!
+//! A crate below this one declares the name of its problem as a constant, which the row then uses.
+//!
 //! A new row that fits no other kind belongs to `work_fails`, or to `unsupported` if it is a note. Never add a kind of
 //! note, because the command of the previous release exits with 1 for each kind that it does not know.
 
-use super::rows::{KindRow, Row, Severity, table};
+use super::rows::{KindRow, Severity, table};
+use lictor_gossip::{MEMBER_NOT_VERIFIED, MEMBERS_NOT_SAVED};
+use lictor_io::driver::WORK_HANGS;
+use lictor_raft::{SNAPSHOT_NOT_SAVED, WRITES_FAIL};
+use lictor_rpc::ProblemRow;
 
 table! {
     /// The token of a registration is [deleted or lacks a permission](../access.md#when-a-token-stops-working). Or a
@@ -173,13 +179,13 @@ table! {
         ReplicaNotSaved = "replica_not_saved",
             "this agent cannot store its replica of the catalog, so a restart needs a server",
             "free some space in its data directory, or repair the disk";
-        MembersNotSaved = "members_not_saved",
+        MembersNotSaved = MEMBERS_NOT_SAVED.0,
             "this agent cannot save the members of the gossip pool, so its next start may not find them",
             "free some space in its data directory, or repair the disk";
         MeshDataNotSaved = "mesh_data_not_saved",
             "this agent cannot store its data of the service mesh, so a restart needs a server",
             "free some space in its data directory, or repair the disk";
-        SnapshotNotSaved = "snapshot_not_saved",
+        SnapshotNotSaved = SNAPSHOT_NOT_SAVED.0,
             "this server could not write its last snapshot, so its Raft log keeps growing",
             "free some space in its data directory, or repair the disk; it tries again after further writes";
     }
@@ -425,7 +431,7 @@ table! {
         AgentsTooOld = "agents_too_old",
             "agents run a version before 0.4.0, beside which this one is not tested",
             "upgrade them, or remove them with `lictor remove`";
-        WorkHangs = "work_hangs",
+        WorkHangs = WORK_HANGS.0,
             "a background task of this agent has not finished for two minutes",
             "check its disk and its log, and restart it if the problem stays";
         EphemeralHostsNotRemoved = "ephemeral_hosts_not_removed",
@@ -521,7 +527,7 @@ table! {
         MemberNotInvited = "member_not_invited",
             "a member was removed, or was not invited with its name and role, so the leader ignores it",
             "stop or correct its agent, and change the gossip key if you cannot";
-        MemberNotVerified = "member_not_verified",
+        MemberNotVerified = MEMBER_NOT_VERIFIED.0,
             "an agent has the gossip key, but cannot prove its name, so the leader ignores it",
             "stop or invite it; if a stranger runs it, remove the host from which it has the key, or run `lictor rotate`";
         MeshDataOutdated = "mesh_data_outdated",
@@ -530,7 +536,7 @@ table! {
         LargestWriter = "largest_writer",
             "this host is the largest writer while the leader is overloaded",
             "let its programs write less often, or smaller values";
-        WritesFail = "writes_fail",
+        WritesFail = WRITES_FAIL.0,
             "writes through this server keep failing",
             "look at the disks of the servers, and test whether large packets pass between them";
     }

@@ -22,21 +22,12 @@ pub struct KindRow {
     pub manual: &'static str,
 }
 
-/// The declaration of one problem.
-pub struct Row {
-    pub name: &'static str,
-    /// What is wrong. It names no node and no service.
-    pub summary: &'static str,
-    /// What an operator can do.
-    pub advice: &'static str,
-}
-
 /// Declares the enums `Kind` and `Code` with their rows.
 macro_rules! table {
     ($(
         $(#[doc = $manual:literal])+
         $kind:ident = $kind_name:literal, $severity:ident, is_counted: $is_counted:literal {
-            $($code:ident = $name:literal, $summary:literal, $advice:literal;)+
+            $($code:ident = $name:expr, $summary:literal, $advice:literal;)+
         }
     )+) => {
         /// A group of problems.
@@ -75,9 +66,9 @@ macro_rules! table {
                 }
             }
 
-            pub fn row(self) -> &'static Row {
+            pub fn row(self) -> &'static ProblemRow {
                 match self {
-                    $($(Code::$code => &Row { name: $name, summary: $summary, advice: $advice },)+)+
+                    $($(Code::$code => &ProblemRow { kind: $kind_name, name: $name, summary: $summary, advice: $advice },)+)+
                 }
             }
         }
