@@ -6,13 +6,14 @@ use super::{
     acl::{self, login},
     agent::{self, reload, validate},
     catalog::{list, maint, services, watch},
-    cert,
     client::{WithAgent, WithServers},
     cluster::{event, hosts, invite, keygen, keyring, members, remove, rotate, rtt},
     connect,
-    dns::{explain, flush, install, key::DnsKey},
+    dns::{explain, flush, key::DnsKey},
     failure::Outcome,
-    help, import, init,
+    help,
+    host_setup::{cert, dns_install, init},
+    import,
     inspect::{events, info, monitor, status, version},
     kv::{self, transfer},
     lock,
@@ -24,8 +25,7 @@ use super::{
     traffic::{config_entry, grpc, intention},
     ui,
 };
-use lictor_config as config;
-use lictor_config::Flags;
+use lictor_config::{self as config, Flags};
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -192,7 +192,7 @@ pub enum Dns {
     /// Makes the DNS resolver of this host forward queries for the consul domain to lictor; only prints the changes
     /// without -apply or -undo
     #[command(after_help = "Example: lictor dns install -apply")]
-    Install(Box<WithAgent<install::Install>>),
+    Install(Box<WithAgent<dns_install::Install>>),
     /// Creates the keys that sign DNS responses (DNSSEC), and prints their DS records
     #[command(subcommand)]
     Key(DnsKey),
@@ -358,7 +358,7 @@ impl Command {
             Command::Config(command) => command.run(),
             Command::Connect(command) => command.run(),
             Command::Dns(Dns::Flush(command)) => command.run(flush::flush),
-            Command::Dns(Dns::Install(command)) => command.run(install::install),
+            Command::Dns(Dns::Install(command)) => command.run(dns_install::install),
             Command::Dns(Dns::Key(command)) => command.run(),
             Command::Event(command) => command.run(event::event),
             Command::Events(command) => command.run(events::events),

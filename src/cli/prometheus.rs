@@ -17,7 +17,7 @@ use crate::{
     cluster::invite::datacenters,
     failure::{Failure, Outcome, ResultExt},
     flags::check_output,
-    init::layout::{AUTHORITY, Layout},
+    host_setup::init::layout::{AUTHORITY, Layout},
     output::{count, print, print_error, print_exact, value_text},
 };
 use lictor_io::{

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::init::layout::read_data;
+use crate::host_setup::init::layout::read_data;
 use lictor_config::Config;
 use lictor_io::atomic_file;
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     failure::Failure,
-    init::{
+    host_setup::init::{
         layout::{HOST, KNOWN, is_in_data_dir},
         secrets_file,
     },

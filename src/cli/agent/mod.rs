@@ -28,7 +28,7 @@ use self::{
 };
 use super::{
     failure::{Failure, Outcome, ResultExt},
-    init::{at_start, secrets_file},
+    host_setup::init::{at_start, secrets_file},
     output::report,
 };
 use lictor_admission::host::standing::Objection;

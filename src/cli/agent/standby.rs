@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::{address::AddressWatch, last_config::StartConfig, notify};
 use crate::{
     failure::Failure,
-    init::{layout::STANDBY_FILE, servers::Servers},
+    host_setup::init::{layout::STANDBY_FILE, servers::Servers},
 };
 use lictor_admission::host::standing::{COPY_FILE, RefusedCopy};
 use lictor_agent::Activation;

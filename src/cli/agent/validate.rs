@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::{joined_as, last_config::StartConfig};
 use crate::{
     failure::{Failure, Outcome},
-    init::{
+    host_setup::init::{
         at_start,
         layout::{Layout, SYSTEM_CONFIG},
         secrets_file,

@@ -34,7 +34,7 @@ use self::{
 };
 use super::{
     flags::is_set,
-    init::layout::{ADMIN_TOKEN, HOST_TOKEN, Layout},
+    host_setup::init::layout::{ADMIN_TOKEN, HOST_TOKEN, Layout},
     output::print_error,
 };
 use lictor_api::http::UndoFile;

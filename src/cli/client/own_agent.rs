@@ -5,7 +5,7 @@ use std::{fs, net::SocketAddr, os::unix::fs::MetadataExt, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
-use crate::init::{
+use crate::host_setup::init::{
     layout::{Layout, SECRETS},
     unit,
 };

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     client::{Client, ClientError, Request},
     failure::{Failure, Outcome},
-    init::{
+    host_setup::init::{
         layout::{ADMIN_TOKEN, AUTHORITY, Layout},
         permissions::set_mode,
     },

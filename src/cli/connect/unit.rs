@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::{
     failure::{Failure, Outcome},
-    init::layout::{HOST_KEY, Layout, read_data},
+    host_setup::init::layout::{HOST_KEY, Layout, read_data},
 };
 use lictor_admission::host::{HostKey, KEY_FILE, SidecarKey};
 use lictor_catalog::check_host_name;

@@ -2,6 +2,5 @@
 
 pub mod explain;
 pub mod flush;
-pub mod install;
 pub mod key;
 mod users;

@@ -19,7 +19,7 @@ use crate::{
     client::{Client, ClientError},
     failure::{Failure, Outcome},
     flags::{duration_text, parse_duration},
-    init::{self, journal, layout::SYSTEM_DATA, unit},
+    host_setup::init::{self, journal, layout::SYSTEM_DATA, unit},
     output::{OutputFormat, print, print_error, print_json},
 };
 use lictor_api::http::{

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::directory::{Locked, publish, publish_json};
-use crate::init::unit;
+use crate::host_setup::init::unit;
 use lictor_admission::services::{
     ownership::check_trust,
     records::{TRUST_FILE, TrustRecord},

@@ -44,10 +44,9 @@ use self::{
     setup::{Before, Origin, Setup},
     user::User,
 };
-use super::{
-    cert,
+use super::{cert, dns_install};
+use crate::{
     client::{Client, Request, block_on},
-    dns::install,
     failure::{Failure, Outcome, ResultExt},
     output::{print_error, print_serialized, report},
 };
@@ -169,8 +168,9 @@ async fn run(flags: &Init) -> Result<Summary, Failure> {
     };
     if let Some(client) = client.filter(|_| connects_dns) {
         let kept = "The agent runs, but programs of this host do not find it yet. Run the same command again, or `lictor dns install -apply`.";
-        changed |=
-            install::connect_host(client).await.map_err(|error| failed(format!("{}\n{kept}", error.text)))?;
+        changed |= dns_install::connect_host(client)
+            .await
+            .map_err(|error| failed(format!("{}\n{kept}", error.text)))?;
     }
     let kept = "The agent runs, but this host does not trust the certificates of services yet. Run `lictor cert trust`.";
     changed |= trusted.map_err(|error| failed(format!("{error}\n{kept}")))?;
@@ -320,7 +320,7 @@ fn load_defaults(arguments: &[String]) -> Result<Config, String> {
 /// Gives the agent the listener that the resolver of this host needs, before an invitation is spent.
 fn add_listener(setup: &mut Setup) -> Result<(), String> {
     let advice = "Nothing was changed. With -no-dns, lictor leaves the resolver alone.";
-    let listener = install::examine::listener().map_err(|error| format!("{error}.\n{advice}"))?;
+    let listener = dns_install::examine::listener().map_err(|error| format!("{error}.\n{advice}"))?;
     let of_consul = setup.consul.as_ref().map_or(&[][..], |consul| &consul.config().agent.dns_addrs);
     setup.own.host_port = listener.map(|address| address.port());
     setup.own.dns = listener.filter(|address| !of_consul.contains(address));

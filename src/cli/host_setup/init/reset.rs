@@ -19,10 +19,9 @@ use super::{
     unit,
 };
 use crate::{
-    cert,
     client::block_on,
-    dns::install,
     failure::{Failure, Outcome},
+    host_setup::{cert, dns_install},
     output::{print_error, report},
 };
 use lictor_admission::SNAPSHOT_FILE;
@@ -153,7 +152,7 @@ async fn run(mut flags: Reset) -> Result<(), String> {
     }
 
     if is_system {
-        install::undo().map_err(|failure| failure.text)?;
+        dns_install::undo().map_err(|failure| failure.text)?;
     }
     if let Departure::Planned { agent: Some(agent), needs_removal, .. } = &departure
         && !leave(agent).await

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::chown, path::Path};
 
 use serde::{Deserialize, Serialize};
 
-use crate::init::permissions::set_mode;
+use crate::host_setup::init::permissions::set_mode;
 use lictor_io::atomic_file::with_path;
 
 /// Numeric IDs. Without any, only the user who runs `lictor cert` may read the key.

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     client::{Client, Request},
-    init::unit,
+    host_setup::init::unit,
 };
 use lictor_admission::services::{
     ownership::check_certificate,

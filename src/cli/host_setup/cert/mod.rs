@@ -20,10 +20,10 @@ use self::{
     owner::Owner,
     renewal::Renewal,
 };
+use super::init::unit;
 use crate::{
     client::{Client, WithAgent},
     failure::{Failure, Outcome, ResultExt},
-    init::unit,
     output::{OutputFormat, print, print_error, print_serialized, report, table},
 };
 use lictor_admission::services::{

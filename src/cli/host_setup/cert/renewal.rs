@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use super::{certificate::Certificate, directory::Directory, servers, trust};
 use crate::{
     client::Client,
-    init::layout::{Layout, stored_secrets},
+    host_setup::init::layout::{Layout, stored_secrets},
     output::{print_error, report},
 };
 use lictor_admission::services::roots::Roots;

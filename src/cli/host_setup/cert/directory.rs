@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::{
     client::variable,
-    init::{
+    host_setup::init::{
         layout::{Layout, SYSTEM_CONFIG, SYSTEM_DATA},
         permissions::set_mode,
     },

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::{MODE, Plan};
-use crate::dns::install::{
+use crate::host_setup::dns_install::{
     files::{Change, File, Files, State},
     link,
 };
