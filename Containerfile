@@ -1,4 +1,4 @@
-# Image with only the static program, see docs/install.md. packaging/pack builds it, without network, from a folder in
+# Image with only the static program, see docs/setup/install.md. packaging/pack builds it, without network, from a folder in
 # which that program has the name `lictor`.
 FROM scratch
 COPY lictor /lictor

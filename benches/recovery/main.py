@@ -29,7 +29,7 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="benches/fleet",
         description="Measures how three servers and many hosts recover, and prints a Markdown table. It needs root.",
-        epilog=f"Events: {', '.join(EVENTS)}. The first two always run. docs/performance.md describes them.",
+        epilog=f"Events: {', '.join(EVENTS)}. The first two always run. docs/operate/performance.md describes them.",
     )
     add = parser.add_argument
     add("programs", nargs="+", type=program, metavar="NAME=PATH", help="programs for the servers and real agents")

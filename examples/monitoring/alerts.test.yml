@@ -111,7 +111,7 @@ tests:
           - exp_labels: {severity: critical, datacenter: dc1, service: web}
             exp_annotations:
               summary: web has no healthy instance in dc1
-              runbook: docs/monitoring.md#health-of-services
+              runbook: docs/operate/monitoring.md#health-of-services
 
   # A name has no answer, although an instance is healthy.
   - interval: 30s
@@ -126,4 +126,4 @@ tests:
           - exp_labels: {severity: critical, datacenter: dc1, service: db}
             exp_annotations:
               summary: db is down in dc1; no primary
-              runbook: docs/monitoring.md#health-of-services
+              runbook: docs/operate/monitoring.md#health-of-services

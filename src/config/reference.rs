@@ -91,7 +91,7 @@ fn page_has_all_keys() {
         [format!("`{key}`"), if kind.is_empty() { "any" } else { *kind }.into()]
     };
     text += "\n## Keys without effect\n\nThese keys are accepted, so that Consul's files work. See [which of them cause a \
-        warning or prevent the start](../configure.md#keys-that-are-not-supported-yet).\n";
+        warning or prevent the start](../setup/configure.md#keys-that-are-not-supported-yet).\n";
     text += &table(["Key", "Type"], &keys.without_effect.iter().map(row).collect::<Vec<_>>());
     page::check("configuration", &text, &faults);
 }

@@ -41,8 +41,9 @@ fn with_size_limit(bytes: usize, work: impl FnOnce()) {
 /// Checks that each `jq` command of the manual succeeds, and finds [`LINE`] this many times.
 #[track_caller]
 fn assert_commands_find(folder: &Path, count: usize) {
-    let commands =
-        Vec::from_iter(include_str!("../../docs/audit.md").lines().filter(|line| line.starts_with("jq ")));
+    let commands = Vec::from_iter(
+        include_str!("../../docs/secure/audit.md").lines().filter(|line| line.starts_with("jq ")),
+    );
     assert!(commands.len() >= 2);
     for command in commands {
         let output = run(piped("sh").args(["-c", command]).current_dir(folder)).success();
@@ -64,7 +65,8 @@ fn search_for_a_key_finds_the_deletions_of_its_prefixes() {
     let others = lines(&[r#"{"key":"app/"}"#, r#"{"key":"db/","recurse":"true"}"#, r#"{"node":"oak"}"#]);
     let folder = Folder::new();
     folder.write("audit.log", &(others + &found));
-    let command = include_str!("../../docs/audit.md").lines().find(|line| line.starts_with("jq ")).unwrap();
+    let command =
+        include_str!("../../docs/secure/audit.md").lines().find(|line| line.starts_with("jq ")).unwrap();
     assert_eq!(run(piped("sh").args(["-c", command]).current_dir(&folder)).success(), found);
 }
 

@@ -690,7 +690,7 @@ fn expected_without_servers(expected: &[String], reply: Option<&[u8]>) -> Vec<St
 }
 
 /// Queries whose CNAMEs lead from the catalog into a zone file or back. Agents without a catalog do not
-/// follow them (`docs/zones.md`).
+/// follow them (`docs/dns/zones.md`).
 const BETWEEN_CATALOG_AND_ZONES: [&str; 11] = [
     "green.pay.svc.corp.example ",
     "shop.apps.corp.example ",

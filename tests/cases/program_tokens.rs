@@ -95,7 +95,7 @@ fn names_limit_the_rights_and_cannot_add_rules() {
 #[test]
 fn each_program_of_the_manual_is_known() {
     let oak = Site::start("oak", &[]);
-    let page = fs::read_to_string(repository().join("docs/programs.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/connect/programs.md")).unwrap();
     let mut powerful = Vec::new();
     for section in page.split("\n## ").skip(1).filter(|section| !section.starts_with("Tokens\n")) {
         let commands =

@@ -121,7 +121,7 @@ fn upload_of_the_manual_encrypts_a_backup_with_age() {
     let (key, snapshot) = (folder.join("backup.key"), folder.join("lictor.snap"));
     run(piped("age-keygen").arg("-o").arg(&key)).success();
     let public = run(piped("age-keygen").arg("-y").arg(&key)).success();
-    let page = fs::read_to_string(repository().join("docs/security.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/secure/security.md")).unwrap();
     let example = page.split("```hcl\n").nth(1).unwrap().split("```").next().unwrap();
 
     let oak = Site::start("oak", &[]);

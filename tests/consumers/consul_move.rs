@@ -1,4 +1,4 @@
-//! Moves a secured datacenter of the program `consul` to lictor, with the commands of `docs/consul.md`.
+//! Moves a secured datacenter of the program `consul` to lictor, with the commands of `docs/migrate/consul.md`.
 
 use std::{
     fs,
@@ -144,7 +144,7 @@ struct Manual {
 
 impl Manual {
     fn read(consul: &Path, old_address: Ipv4Addr) -> Manual {
-        let page = fs::read_to_string("docs/consul.md").unwrap();
+        let page = fs::read_to_string("docs/migrate/consul.md").unwrap();
         let section = page.split("\n##").nth(1).unwrap();
         let blocks = section.split("```console\n").skip(1).map(|rest| rest.split("```").next().unwrap());
         let without_comment = |line: &str| line.split(" #").next().unwrap().trim().to_string();

@@ -42,7 +42,9 @@ fn failover_of_a_redis_pair_raises_no_alarm() {
     let folder = Folder::new();
     let first = start_redis(oak, &folder, &[]);
     let _second = start_redis(ash, &folder, &["--replicaof", &oak.address.to_string(), "6379"]);
-    hosts.iter().for_each(|host| add_service(host, &manual_block("services.md", "### Roles", "hcl")));
+    hosts
+        .iter()
+        .for_each(|host| add_service(host, &manual_block("register/services.md", "### Roles", "hcl")));
     let is_complete = |status: &Finished| {
         status.stdout.lines().any(|line| line.starts_with("redis ") && line.ends_with("2 of 2"))
     };
@@ -97,7 +99,7 @@ fn script_for_deployments_stops_at_the_first_bad_host() {
         let restarted = finished.stdout.lines().filter_map(|line| line.strip_prefix("restarted "));
         (finished.is_success(), Vec::from_iter(restarted).join(" "))
     };
-    let script = manual_block("restarts.md", "## Deploy a service", "sh");
+    let script = manual_block("operate/restarts.md", "## Deploy a service", "sh");
     assert_eq!(deploy("exit 0", &script), (true, "oak ash elm".into()));
 
     let impatient = script.replace("-disable", "-disable -timeout=3s");

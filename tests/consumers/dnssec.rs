@@ -140,7 +140,7 @@ fn reload(agent: &Agent, config: &str) {
     assert_eq!(run_cli(agent, &["reload"]).2, 0, "{}", agent.log());
 }
 
-/// Starts a server without a key. It has the catalog of `docs/names.md`, and the services `mixed` and `many`.
+/// Starts a server without a key. It has the catalog of `docs/connect/names.md`, and the services `mixed` and `many`.
 fn server_with_catalog(page: &str) -> Agent {
     let example = page.split_once("```hcl\n").unwrap().1.split_once("```").unwrap().0;
     let many = (0..MANY).map(|at| {
@@ -176,7 +176,7 @@ fn register(server: &Agent, service: &str) {
 #[test]
 fn resolvers_validate_all_names_of_a_client_agent() {
     require!("unbound", "named");
-    let (keys, page) = (Keys::new(), fs::read_to_string("docs/names.md").unwrap());
+    let (keys, page) = (Keys::new(), fs::read_to_string("docs/connect/names.md").unwrap());
     let mut server = server_with_catalog(&page);
     let (join, config) = (format!("-retry-join={}", server.address), keys.config("a", &[]));
     let agent =

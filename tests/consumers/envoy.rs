@@ -1,4 +1,4 @@
-//! Tests of real Envoys in two secured datacenters, and of the commands in `docs/mesh.md`.
+//! Tests of real Envoys in two secured datacenters, and of the commands in `docs/mesh/mesh.md`.
 
 use std::{collections::BTreeSet, env, fs, net::SocketAddr, os::unix::fs::symlink};
 
@@ -172,7 +172,7 @@ fn commands_of_the_manual_work() {
         command.env("no_proxy", "*").env_remove("CONSUL_HTTP_ADDR").env_remove("CONSUL_HTTP_TOKEN");
         command
     };
-    let page = fs::read_to_string(repository().join("docs/mesh.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/mesh/mesh.md")).unwrap();
     let blocks = page.split("```console").skip(1).filter_map(|rest| rest.split("```").next());
     let (mut running, mut steps) = (Vec::<Process>::new(), 0);
     for step in blocks.flat_map(|block| block.split("\n$ ").skip(1)) {

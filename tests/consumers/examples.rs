@@ -211,7 +211,7 @@ impl ProxyTest {
             let body = json!({"Name": "web", "ID": id, "Address": address, "Port": INSTANCE_PORT, "Meta": {"version": version}});
             self.datacenter.administer("PUT", "/v1/agent/service/register", &body.to_string());
         }
-        self.folder.write("canary.json", &manual_block("traffic.md", "## Send a tenth", "json"));
+        self.folder.write("canary.json", &manual_block("mesh/traffic.md", "## Send a tenth", "json"));
         let mut write = self.datacenter.server.command(&["config", "write", "canary.json"]);
         let printed = run(write.current_dir(&self.folder)).success();
         assert!(!printed.contains("Warning"), "{printed}");

@@ -109,7 +109,7 @@ struct Prometheus {
 impl Prometheus {
     /// Runs the steps of the manual on `host`. Only the intervals are shortened.
     fn start(host: &Site, first_server: &Site) -> Prometheus {
-        let manual = fs::read_to_string("docs/monitoring.md").unwrap();
+        let manual = fs::read_to_string("docs/operate/monitoring.md").unwrap();
         let steps: Vec<&str> = manual.lines().filter_map(|line| line.strip_prefix("ash$ sudo ")).collect();
         let [write, "systemctl restart prometheus"] = steps[..] else { panic!("the steps are {steps:?}") };
 

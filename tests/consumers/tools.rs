@@ -1,5 +1,5 @@
 //! Tests with tools that use Consul: OpenTofu, Traefik, client libraries, `consul snapshot`, and uploads of curl.
-//! `.ci/install` installs them. All but curl take their token and their settings from `docs/programs.md`.
+//! `.ci/install` installs them. All but curl take their token and their settings from `docs/connect/programs.md`.
 
 use std::{
     env, fs,

@@ -1,4 +1,4 @@
-//! Runs a job of Nomad with services, a template and sidecars, after the steps of `docs/programs.md`.
+//! Runs a job of Nomad with services, a template and sidecars, after the steps of `docs/connect/programs.md`.
 
 use std::{env, fs, os::unix::fs::symlink, path::Path};
 

@@ -1,5 +1,5 @@
 //! Checks the documentation: links and paths lead to existing files and headings, commands and flags exist,
-//! configuration examples are valid, and DNS names have the records that `docs/names.md` says.
+//! configuration examples are valid, and DNS names have the records that `docs/connect/names.md` says.
 
 use std::{
     fs,
@@ -20,9 +20,10 @@ fn pages() -> Vec<(PathBuf, String)> {
     let notes = ["benches", "tests/sim", "src/api/http/page", "src/catalog/federation"].map(PathBuf::from);
     let notes = entries("src").chain(notes).map(|folder| folder.join("README.md"));
     let notes = notes.filter(|path| path.exists());
+    let in_folders =
+        entries("docs").filter(|path| path.is_dir()).flat_map(|folder| fs::read_dir(folder).unwrap());
     let docs = entries("docs")
-        .chain(entries("docs/reference"))
-        .chain(entries("docs/development"))
+        .chain(in_folders.map(|entry| entry.unwrap().path()))
         .filter(|path| path.extension().is_some_and(|extension| extension == "md"));
     let paths = docs.chain(examples).chain(others).chain(notes);
     paths.map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
@@ -151,13 +152,16 @@ fn changelog_and_check_of_an_upgrade_have_the_version_of_the_program() {
     let changelog = fs::read_to_string("CHANGELOG.md").unwrap();
     assert_eq!(changelog.lines().find_map(|line| line.strip_prefix("## ")), Some(version));
     for (path, text) in [
-        ("docs/upgrade.md", format!("grep 'lictor {version} on all agents'")),
-        ("docs/upgrade.md", format!("Tags.lictor != \"{version}\"")),
-        ("docs/upgrade.md", format!("apt install ./lictor_{version}_amd64.deb")),
+        ("docs/operate/upgrade.md", format!("grep 'lictor {version} on all agents'")),
+        ("docs/operate/upgrade.md", format!("Tags.lictor != \"{version}\"")),
+        ("docs/operate/upgrade.md", format!("apt install ./lictor_{version}_amd64.deb")),
     ] {
         assert!(fs::read_to_string(path).unwrap().contains(&text), "{path} lacks {text}");
     }
-    assert!(!fs::read_to_string("docs/install.md").unwrap().contains(version), "a guide names no version");
+    assert!(
+        !fs::read_to_string("docs/setup/install.md").unwrap().contains(version),
+        "a guide names no version"
+    );
 }
 
 /// Returns whether a page has a heading with this anchor.
@@ -248,11 +252,12 @@ fn configuration_examples_are_valid() {
     assert!(invalid.is_empty(), "{}", invalid.join("\n"));
 }
 
-/// Runs the commands of `docs/names.md`, and compares all names in its tables with the responses of the agent.
+/// Runs the commands of `docs/connect/names.md`, and compares all names in its tables with the responses of the agent.
 #[test]
 fn names_have_the_documented_records() {
     let address = fresh_address();
-    let page = fs::read_to_string("docs/names.md").unwrap().replace("127.0.0.1", &address.to_string());
+    let page =
+        fs::read_to_string("docs/connect/names.md").unwrap().replace("127.0.0.1", &address.to_string());
     let commands: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
     let start = commands.iter().find_map(|command| command.strip_prefix("lictor agent "));
     let start = start.expect("a command that starts the agent").split(' ');

@@ -1,4 +1,4 @@
-//! A datacenter from `lictor init` for other programs, and the steps that `docs/programs.md` has for them.
+//! A datacenter from `lictor init` for other programs, and the steps that `docs/connect/programs.md` has for them.
 
 use std::{fs, net::SocketAddr};
 
@@ -107,7 +107,7 @@ impl Token {
 
 /// Returns the text below a heading of the manual.
 fn section(title: &str) -> String {
-    let page = fs::read_to_string(repository().join("docs/programs.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/connect/programs.md")).unwrap();
     let section = page.split("\n## ").find_map(|section| section.strip_prefix(&format!("{title}\n")));
     section.unwrap_or_else(|| panic!("the manual has no section {title}")).into()
 }

@@ -15,8 +15,8 @@ use lictor_raft::{SNAPSHOT_NOT_SAVED, WRITES_FAIL};
 use lictor_rpc::ProblemRow;
 
 table! {
-    /// The token of a registration is [deleted or lacks a permission](../access.md#when-a-token-stops-working). Or a
-    /// [container](../containers.md#invalid-labels-and-permissions) or [Kubernetes service](../kubernetes.md#annotations) has a
+    /// The token of a registration is [deleted or lacks a permission](../secure/access.md#when-a-token-stops-working). Or a
+    /// [container](../register/containers.md#invalid-labels-and-permissions) or [Kubernetes service](../register/kubernetes.md#annotations) has a
     /// wrong label, or a name that it may not use.
     RegistrationBlocked = "registration_blocked", Problem, is_counted: true {
         RegistrationDenied = "registration_denied",
@@ -42,7 +42,7 @@ table! {
     }
 
     /// An agent cannot follow its [container engine](container-rules.md#restarts), or the leader a [Kubernetes
-    /// cluster](../kubernetes.md#failures). DNS has their last known instances.
+    /// cluster](../register/kubernetes.md#failures). DNS has their last known instances.
     SourceLags = "source_lags", Problem, is_counted: true {
         ContainerEngineUnreachable = "container_engine_unreachable",
             "this agent cannot follow its container engine, so DNS may have old containers",
@@ -58,7 +58,7 @@ table! {
             "give each server its block lictor.kubernetes, or deregister its node";
     }
 
-    /// A replica would exceed its [limit](../members.md#size-of-the-replica), or the agent cannot receive its first one or
+    /// A replica would exceed its [limit](../operate/members.md#size-of-the-replica), or the agent cannot receive its first one or
     /// apply one of its rows. The agent forwards queries.
     ReplicaUnusable = "replica_unusable", Problem, is_counted: true {
         ReplicaRowInvalid = "replica_row_invalid",
@@ -108,7 +108,7 @@ table! {
             "look at its disk and its network";
     }
 
-    /// A server cannot reach [another datacenter](../datacenters.md), and has no replica of it. A blocked port 8300 shows
+    /// A server cannot reach [another datacenter](../setup/datacenters.md), and has no replica of it. A blocked port 8300 shows
     /// only after a query or request for that datacenter. The leader also reports an invited datacenter that gossip does
     /// not know, and [a lost primary datacenter](status.md#other-datacenters).
     DatacenterUnreachable = "datacenter_unreachable", Problem, is_counted: true {
@@ -126,7 +126,7 @@ table! {
             "test ports 8300 and 8302 of its servers, or remove it with `lictor remove -datacenter NAME -all` (in a setup by hand, `lictor force-leave -wan NAME.DATACENTER`)";
     }
 
-    /// A service has [fewer healthy instances than it needs](../traffic.md#when-too-few-instances-are-healthy). Each agent
+    /// A service has [fewer healthy instances than it needs](../mesh/traffic.md#when-too-few-instances-are-healthy). Each agent
     /// judges this for its own responses.
     TooFewHealthy = "too_few_healthy", Problem, is_counted: false {
         TooFewHealthy = "too_few_healthy",
@@ -134,7 +134,7 @@ table! {
             "repair its instances; `lictor explain NAME` says why they fail";
     }
 
-    /// A [role](../services.md#roles) has had a wrong number of holders for 30 s.
+    /// A [role](../register/services.md#roles) has had a wrong number of holders for 30 s.
     RoleHolders = "role_holders", Problem, is_counted: true {
         RoleVacant = "role_vacant",
             "no instance of a service holds one of its roles",
@@ -190,7 +190,7 @@ table! {
             "free some space in its data directory, or repair the disk; it tries again after further writes";
     }
 
-    /// A server cannot make the [backup](../backup.md#scheduled-backups) that is due. Or its last one is too large for a
+    /// A server cannot make the [backup](../operate/backup.md#scheduled-backups) that is due. Or its last one is too large for a
     /// restore.
     BackupOverdue = "backup_overdue", Problem, is_counted: true {
         BackupOverdue = "backup_overdue",
@@ -201,7 +201,7 @@ table! {
             "raise lictor.snapshot_bytes_max on all servers, and reload them";
     }
 
-    /// The upload command of a [backup](../backup.md#scheduled-backups) fails or hangs. Or its `directory` looks like a
+    /// The upload command of a [backup](../operate/backup.md#scheduled-backups) fails or hangs. Or its `directory` looks like a
     /// remote address, or has `~` or a variable.
     BackupNotUploaded = "backup_not_uploaded", Problem, is_counted: true {
         BackupDirectoryMisleading = "backup_directory_misleading",
@@ -224,10 +224,10 @@ table! {
     }
 
     /// A server does not respond to the leader or to gossip, gets heartbeats late, or cannot be added to the voters. Or a
-    /// voting or non-voting server [is lost](../members.md#lost-servers). Or only two servers vote, and `bootstrap_expect` is
+    /// voting or non-voting server [is lost](../operate/members.md#lost-servers). Or only two servers vote, and `bootstrap_expect` is
     /// not 2; the leader that has removed the third one names it. Or the disk of a server has hung for 10 s. Or the leader
     /// [cannot commit](membership.md#a-leader-that-cannot-commit) for 15 s, and no other server can replace it. Or a server is
-    /// [overloaded](../troubleshooting.md#overloaded-servers). Or no member responds to the gossip of the leader.
+    /// [overloaded](../operate/troubleshooting.md#overloaded-servers). Or no member responds to the gossip of the leader.
     ServerUnhealthy = "server_unhealthy", Problem, is_counted: true {
         ServerNotAdded = "server_not_added",
             "this server is alive in gossip, but the leader cannot add it, so it does not vote",
@@ -286,7 +286,7 @@ table! {
             "run `sudo lictor init -take-over` there if it replaces them, and otherwise `sudo lictor reset -local -force`";
     }
 
-    /// A host [cannot reach the servers](../outages.md#a-host-that-cannot-reach-the-servers), and reports health by gossip
+    /// A host [cannot reach the servers](../operate/outages.md#a-host-that-cannot-reach-the-servers), and reports health by gossip
     /// that it cannot write.
     HostCutOff = "host_cut_off", Problem, is_counted: true {
         HostCutOff = "host_cut_off",
@@ -294,7 +294,7 @@ table! {
             "check port 8300 between it and the servers";
     }
 
-    /// An invited host has been [absent for longer than a reboot takes](../restarts.md#a-host-that-does-not-return).
+    /// An invited host has been [absent for longer than a reboot takes](../operate/restarts.md#a-host-that-does-not-return).
     HostMissing = "host_missing", Problem, is_counted: true {
         HostMissing = "host_missing",
             "this host has shut down or failed, and has not returned",
@@ -304,14 +304,14 @@ table! {
             "check port 8300 between it and the servers, and run `lictor status` there";
     }
 
-    /// An agent runs on a [copy of another host's disk](../hosts.md#copies-of-a-disk).
+    /// An agent runs on a [copy of another host's disk](../operate/hosts.md#copies-of-a-disk).
     HostCopied = "host_copied", Problem, is_counted: true {
         HostCopied = "host_copied",
             "an agent is refused, because it runs on a copy of this host's disk",
             "run `sudo lictor reset` there, and invite it as a new host";
     }
 
-    /// An invited agent has [no address](../hosts.md#addresses), or is such a copy. Or the unit of an agent fails at its
+    /// An invited agent has [no address](../operate/hosts.md#addresses), or is such a copy. Or the unit of an agent fails at its
     /// start. Only root's `lictor status` on that host shows this.
     AgentWaits = "agent_waits", Problem, is_counted: false {
         AgentWaits = "agent_waits",
@@ -322,14 +322,14 @@ table! {
             "correct the error that it names; systemd then starts the agent";
     }
 
-    /// Gossip reports failed members, and the leader [doubts it](../members.md#mass-failures).
+    /// Gossip reports failed members, and the leader [doubts it](../operate/members.md#mass-failures).
     MassFailure = "mass_failure", Problem, is_counted: true {
         MassFailure = "mass_failure",
             "the leader doubts that members have failed, and DNS still returns them",
             "see `lictor operator confirm-failed -list`";
     }
 
-    /// Nodes from a [snapshot of Consul](../consul.md#move-with-a-snapshot) have no agent yet. Their health is only
+    /// Nodes from a [snapshot of Consul](../migrate/consul.md#move-with-a-snapshot) have no agent yet. Their health is only
     /// current while `lictor import -follow` runs.
     AgentAwaited = "agent_awaited", Problem, is_counted: true {
         AgentAwaited = "agent_awaited",
@@ -338,14 +338,14 @@ table! {
     }
 
     /// The configuration of the leader forbids the check of a [host without an
-    /// agent](../external.md#checks-that-no-agent-runs).
+    /// agent](../register/external.md#checks-that-no-agent-runs).
     CheckRefused = "check_refused", Problem, is_counted: true {
         CheckRefused = "check_refused",
             "a check keeps its status, because the leader may not run it",
             "change the check, or allow it with `lictor operator external-checks` or in lictor.external_checks";
     }
 
-    /// The servers [no longer run](../external.md#checks-that-no-agent-runs) such a check, or another leader may not.
+    /// The servers [no longer run](../register/external.md#checks-that-no-agent-runs) such a check, or another leader may not.
     CheckStopped = "check_stopped", Problem, is_counted: true {
         CheckStopped = "check_stopped",
             "a check of a host without an agent has run, but no longer does",
@@ -355,7 +355,7 @@ table! {
             "give all servers the same block, or replace it by `lictor operator external-checks`";
     }
 
-    /// The leader has [removed an instance](../external.md#removal-of-critical-instances) because such a check stayed critical.
+    /// The leader has [removed an instance](../register/external.md#removal-of-critical-instances) because such a check stayed critical.
     InstanceRemoved = "instance_removed", Problem, is_counted: true {
         InstanceRemoved = "instance_removed",
             "the leader has removed an instance because of DeregisterCriticalServiceAfter",
@@ -376,7 +376,7 @@ table! {
             "raise LimitNOFILE, or give the checks longer intervals and shorter timeouts";
     }
 
-    /// The [clock](../certificates.md#wrong-clocks) of a server differs from those of most others by more than a minute, or that
+    /// The [clock](../mesh/certificates.md#wrong-clocks) of a server differs from those of most others by more than a minute, or that
     /// of an invited host is months behind.
     ClockDiffers = "clock_differs", Problem, is_counted: true {
         ClockDiffers = "clock_differs",
@@ -395,7 +395,7 @@ table! {
     }
 
     /// An agent cannot get or renew its own certificate, or [that of a
-    /// service](../intentions.md#certificates-that-are-not-renewed). Or the leader cannot renew that of the mesh's
+    /// service](../mesh/intentions.md#certificates-that-are-not-renewed). Or the leader cannot renew that of the mesh's
     /// authority.
     CertificateNotRenewed = "certificate_not_renewed", Problem, is_counted: true {
         AgentCertificateNotRenewed = "agent_certificate_not_renewed",
@@ -419,8 +419,8 @@ table! {
     }
 
     /// Any other problem. See also [gossip that disagrees with the
-    /// catalog](../outages.md#what-gossip-adds), [missing lines of the audit
-    /// log](../audit.md#missing-lines), and [hosts](../hosts.md).
+    /// catalog](../operate/outages.md#what-gossip-adds), [missing lines of the audit
+    /// log](../secure/audit.md#missing-lines), and [hosts](../operate/hosts.md).
     WorkFails = "work_fails", Problem, is_counted: true {
         ServiceListensElsewhere = "service_listens_elsewhere",
             "clients cannot connect to a service, because it does not listen at the address that DNS returns",
@@ -548,7 +548,7 @@ table! {
             "check the token, and that the servers have a leader";
     }
 
-    /// [No agent runs a check](../external.md#checks-that-no-agent-runs), or consul-esm does.
+    /// [No agent runs a check](../register/external.md#checks-that-no-agent-runs), or consul-esm does.
     CheckNotRun = "check_not_run", Note, is_counted: false {
         CheckNotRun = "check_not_run",
             "a check keeps its status, because no agent runs it",
@@ -558,7 +558,7 @@ table! {
             "stop consul-esm if the servers should run them";
     }
 
-    /// A container has a [label without an effect](../containers.md#invalid-labels-and-permissions), or two projects of Compose
+    /// A container has a [label without an effect](../register/containers.md#invalid-labels-and-permissions), or two projects of Compose
     /// share a name.
     ContainerNote = "container_note", Note, is_counted: false {
         ContainerNote = "container_note",
@@ -566,7 +566,7 @@ table! {
             "correct its labels; `lictor explain NAME` shows their effects";
     }
 
-    /// Agents run [different versions](../monitoring.md#versions).
+    /// Agents run [different versions](../operate/monitoring.md#versions).
     MixedVersions = "mixed_versions", Note, is_counted: false {
         MixedVersions = "mixed_versions",
             "the agents of this datacenter run different versions",
@@ -576,7 +576,7 @@ table! {
             "upgrade the remaining datacenters";
     }
 
-    /// A server has `read_replica`, but [still has a vote](../members.md#read-replicas), which it can lose in its next
+    /// A server has `read_replica`, but [still has a vote](../operate/members.md#read-replicas), which it can lose in its next
     /// outage.
     ReadReplicaVotes = "read_replica_votes", Note, is_counted: true {
         ReadReplicaVotes = "read_replica_votes",
@@ -630,6 +630,6 @@ table! {
             "run `sudo lictor reload`";
         WeightsIgnored = "weights_ignored",
             "the catalog has weights or `Near`, but programs of this host may ignore them, because glibc sorts addresses",
-            "set lictor.dns.host_port as docs/dns.md describes, or lictor { dns { spread = false } }";
+            "set lictor.dns.host_port as docs/connect/dns.md describes, or lictor { dns { spread = false } }";
     }
 }

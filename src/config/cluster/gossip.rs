@@ -19,7 +19,7 @@ const DEV_SUSPICION_MULT: u32 = 3;
 /// End of a warning about settings with which a server cannot take part in the pool of all datacenters.
 pub const WAN_IS_OFF: &str = "the gossip between datacenters is disabled";
 const EXPECTED: &str = "expected an IP address or a host name, with or without a port";
-const PROVIDER_ADVICE: &str = "see \"Join in a cloud\" in docs/members.md";
+const PROVIDER_ADVICE: &str = "see \"Join in a cloud\" in docs/operate/members.md";
 
 /// The keys of a gossip pool.
 struct Keys {

@@ -556,7 +556,7 @@ mod tests {
     /// The kinds of names are the variants of `Lookup` in this file.
     #[test]
     fn every_kind_of_name_is_documented() {
-        let page = std::fs::read_to_string("../../docs/names.md").unwrap();
+        let page = std::fs::read_to_string("../../docs/connect/names.md").unwrap();
         let names = page.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0));
         let kinds: Vec<String> =
             names.filter_map(|name| Some(read(name).split([' ', '(']).next()?.to_string())).collect();
@@ -569,7 +569,10 @@ mod tests {
         let variants: Vec<&str> = variants.filter(|variant| *variant != "UnknownDatacenter").collect();
         assert!(variants.len() > 5, "{variants:?}");
         for variant in variants {
-            assert!(kinds.contains(&variant.to_lowercase()), "docs/names.md has no example for {variant}");
+            assert!(
+                kinds.contains(&variant.to_lowercase()),
+                "docs/connect/names.md has no example for {variant}"
+            );
         }
     }
 

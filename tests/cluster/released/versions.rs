@@ -1,4 +1,4 @@
-//! Tests what `lictor status` says about versions, and the check of an upgrade in `docs/upgrade.md`.
+//! Tests what `lictor status` says about versions, and the check of an upgrade in `docs/operate/upgrade.md`.
 
 use std::{collections::BTreeSet, fs, net::Ipv4Addr, path::Path};
 
@@ -33,7 +33,7 @@ fn wait_for_status(program: &Path, host: &Host, texts: &[&str]) -> String {
 
 /// Types the commands of the section "Check the result". `remaining` are the agents that still need the upgrade.
 fn assert_documented_check(host: &Host, remaining: &[&str]) {
-    let page = fs::read_to_string(repository().join("docs/upgrade.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/operate/upgrade.md")).unwrap();
     let (_, section) = page.split_once("### Check the result\n").expect("the page has the section");
     let section = section.split("\n#").next().unwrap();
     let commands: Vec<&str> = section.lines().filter_map(|line| line.strip_prefix("$ sudo ")).collect();
@@ -104,7 +104,7 @@ fn status_has_a_note_and_the_documented_check_fails_until_the_upgrade_is_complet
         assert_documented_check(host, &[]);
     }
 
-    // The server can go back with its data, as `docs/upgrade.md` says.
+    // The server can go back with its data, as `docs/operate/upgrade.md` says.
     oak.wait_for_write("upgraded");
     restart(&mut oak, &released, &[fir.address], SERVER);
     oak.wait_for_keys(&["upgraded".into()]);

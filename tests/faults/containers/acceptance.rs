@@ -20,7 +20,7 @@ use crate::support::{Process, SetOnDrop, host::Host, poll, repository, run, run_
 
 /// Runs all checks with an agent at the engine, which has the configuration of the manual. Another host asks.
 pub fn check(engine: &Engine, compose: &Path) {
-    let manual = fs::read_to_string(repository().join("docs/containers.md")).unwrap();
+    let manual = fs::read_to_string(repository().join("docs/register/containers.md")).unwrap();
     let example = manual.split("```hcl").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     let [ash, oak] = hosts(["ash", "oak"]);
     let oak = started(oak, engine, &[], &["-server", "-bootstrap"]);

@@ -1,4 +1,4 @@
-//! Types the drill of `docs/backup.md` beside a datacenter under requests, and then moves a host between two sets of servers.
+//! Types the drill of `docs/operate/backup.md` beside a datacenter under requests, and then moves a host between two sets of servers.
 
 use std::fs;
 
@@ -34,7 +34,7 @@ fn drill_fails_no_request_and_root_moves_a_host_between_two_sets() {
             format!("getent hosts consul.service.consul | grep '^10.98.0.1 ' && {api}/kv/a -X PUT -d 1");
         start_loop(&ash, "requests", &request);
         assert_fails(&spare.sh(RESTORE), &["10.98.0.1", "-trial", "-take-over"]);
-        let page = fs::read_to_string(repository().join("docs/backup.md")).unwrap();
+        let page = fs::read_to_string(repository().join("docs/operate/backup.md")).unwrap();
         let mut printed = String::new();
         for line in page.lines().filter_map(|line| line.strip_prefix("spare$ ")) {
             printed += &spare.type_line(line, "").success();

@@ -38,7 +38,7 @@ const TRACES: &str =
 fn clients_verify_a_service_through_renewals_a_lost_primary_and_a_rotation() {
     let Some(compiled) = installed("clients/https/installed") else { return };
     let folders = [compiled.with_file_name("."), repository().join("tests/clients/https/.")];
-    let page = fs::read_to_string(repository().join("docs/service-certificates.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/secure/service-certificates.md")).unwrap();
     Lab::run_first(|lab| {
         let _name_server = lab.name_server("10.98.0.254", "192.0.2.9");
         let mut hosts = [("oak", 1), ("ash", 2), ("far", 3), ("fir", 4)]

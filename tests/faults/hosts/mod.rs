@@ -117,10 +117,10 @@ fn wait_until_well(hosts: &[Host], web: u8, outside: &str) {
     });
 }
 
-/// Types the lines of `docs/start.md`. Each invitation is pasted where the next line needs one. Returns the last one for
+/// Types the lines of `docs/setup/start.md`. Each invitation is pasted where the next line needs one. Returns the last one for
 /// each role.
 fn follow_the_manual(hosts: &[Host]) -> Vec<String> {
-    let page = std::fs::read_to_string(repository().join("docs/start.md")).unwrap();
+    let page = std::fs::read_to_string(repository().join("docs/setup/start.md")).unwrap();
     let block = page.split("```console\n").nth(1).unwrap().split("```").next().unwrap();
     let mut invitations = vec![String::new()];
     for (name, line) in block.lines().map(|line| line.split_once("$ ").unwrap()) {
@@ -269,7 +269,7 @@ fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
         let ports_before = hosts.each_ref().map(ports);
 
         // The steps of "Upgrade", with the answer that would replace a configuration file.
-        let page = std::fs::read_to_string(repository().join("docs/upgrade.md")).unwrap();
+        let page = std::fs::read_to_string(repository().join("docs/operate/upgrade.md")).unwrap();
         let section = page.split("\n## Upgrade\n").nth(1).unwrap();
         let steps = section.split("```console\n").nth(1).unwrap().split("```").next().unwrap();
         for host in &hosts {

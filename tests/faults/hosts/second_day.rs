@@ -57,7 +57,7 @@ fn https_and_sidecars_need_no_secret_and_outlast_a_rotation_and_a_reboot() {
         ash.wait_for("ss -ltn", ":8501");
         assert_fails(&ash.sh("lictor init -https"), &["cannot listen on 10.98.0.2:8501", "HTTPS stays off"]);
         ash.wait_for("systemctl stop other || true; lictor status", "healthy");
-        follow(&hosts, "https.md", "## HTTPS");
+        follow(&hosts, "secure/https.md", "## HTTPS");
         ash.sh("lictor init; ! grep lictor /etc/resolv.conf").success();
         let curl = "curl -sS --cacert /etc/lictor.d/keys/ca.pem -o /dev/null -w '%{http_code}'";
         let (admin, query) = (
@@ -79,8 +79,8 @@ fn https_and_sidecars_need_no_secret_and_outlast_a_rotation_and_a_reboot() {
         }
 
         // The mesh.
-        ash.sh(&format!("{WEB}\ncat >/run/shop.hcl <<'END'\n{}END", first_file("mesh.md"))).success();
-        follow(&hosts, "mesh.md", "## First steps");
+        ash.sh(&format!("{WEB}\ncat >/run/shop.hcl <<'END'\n{}END", first_file("mesh/mesh.md"))).success();
+        follow(&hosts, "mesh/mesh.md", "## First steps");
         ash.wait_for("lictor connect status", "built-in");
         assert_eq!(ash.sh("ls /run/lictor-sidecar").success(), "");
         let users = ash.sh("ps -C lictor -o uid= | grep -vw 0 | sort -u").success();

@@ -13,7 +13,7 @@ fn hosts_join_from_user_data_and_from_the_unit_of_the_package() {
         boot(&mut hosts);
         let [oak, elm] = &hosts;
         assert!(oak.sh(PACKAGE).success().contains("sudo lictor init"));
-        oak.sh("lictor validate /usr/share/lictor/web.hcl; grep -q 'lictor init' /usr/share/doc/lictor/docs/start.md; lictor init").success();
+        oak.sh("lictor validate /usr/share/lictor/web.hcl; grep -q 'lictor init' /usr/share/doc/lictor/docs/setup/start.md; lictor init").success();
 
         // The package's `lictor.hcl` describes a single server, and must not win over the invitation.
         let invitation = oak.sh("lictor invite -output /root/elm >/dev/null; cat /root/elm").success();

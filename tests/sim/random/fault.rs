@@ -460,7 +460,7 @@ fn advance_serial(world: &mut World, at: usize) {
     agents.iter().for_each(|at| world.network.set_clock(*at, 0));
 }
 
-/// Follows "Most servers are lost" in `docs/recovery.md`, with a server that lacks the last writes.
+/// Follows "Most servers are lost" in `docs/operate/recovery.md`, with a server that lacks the last writes.
 fn recover(world: &mut World, at: usize) {
     let (datacenter, data) =
         (world.hosts[at].datacenter.clone(), format!("-data-dir={}", world.hosts[at].data().display()));

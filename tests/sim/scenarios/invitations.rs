@@ -366,7 +366,7 @@ fn datacenter_survives_a_restore_into_a_new_server() {
     assert!(!elm.folder.join("data/first-server.json").exists());
 }
 
-/// Follows "Replace all servers" in `docs/recovery.md`, with new addresses.
+/// Follows "Replace all servers" in `docs/operate/recovery.md`, with new addresses.
 fn each_of_two_datacenters_survives_the_loss_of_its_servers() {
     let oak = Site::joined("oak", &[]);
     let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);

@@ -1,4 +1,4 @@
-//! Follows "Replace all servers" in `docs/recovery.md`, with new addresses and several hosts in the other datacenter.
+//! Follows "Replace all servers" in `docs/operate/recovery.md`, with new addresses and several hosts in the other datacenter.
 
 use crate::{
     exceptions::Exception,

@@ -278,7 +278,7 @@ fn global_writes_warn_while_a_datacenter_waits() {
     assert_eq!(oak.run(&["intention", "create", "web", "pay"]).stderr, "");
 }
 
-/// Follows "Recover a lost datacenter" in `docs/recovery.md`.
+/// Follows "Recover a lost datacenter" in `docs/operate/recovery.md`.
 fn lost_primary_is_recovered_as_the_manual_says() {
     let oak = Site::joined("oak", &[]);
     let ash = add_host(&oak, "ash", &[]);

@@ -150,7 +150,7 @@ fn answered_by(route: &Route, method: &str) -> String {
             "the datacenter `dc`, which a client agent rejects if it is another one"
         }
         DatacenterIn::Host => {
-            "the primary datacenter, or in [that of the host](../datacenters.md#hosts-and-invitations)"
+            "the primary datacenter, or in [that of the host](../setup/datacenters.md#hosts-and-invitations)"
         }
         DatacenterIn::Body => "the `Datacenter` of the body",
         DatacenterIn::ParameterOrBody => "the datacenter `dc`, or the `Datacenter` of the body",

@@ -70,7 +70,7 @@ pub enum VersionScope {
 }
 
 impl VersionScope {
-    /// Returns the text of the line `Version`. The check of an upgrade in `docs/upgrade.md` searches it.
+    /// Returns the text of the line `Version`. The check of an upgrade in `docs/operate/upgrade.md` searches it.
     pub fn summary(self, agent_version: &str, command_version: &str) -> String {
         let agents = match self {
             VersionScope::All => "all agents",

@@ -1,4 +1,4 @@
-//! Follows `docs/production.md` as it is printed, from installing lictor to uninstalling it.
+//! Follows `docs/setup/production.md` as it is printed, from installing lictor to uninstalling it.
 //!
 //! Each command has a request that must have the opposite result before it, so a step that does nothing fails the test.
 //! A new step in the guide needs a line here.
@@ -30,7 +30,7 @@ const REDIS: &str = "redis-cli --no-auth-warning -a PASSWORD";
 #[test]
 fn guide_builds_a_small_production_and_removes_it() {
     require!("haproxy", "openssl", "ssh-keygen");
-    let page = fs::read_to_string(repository().join("docs/production.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/setup/production.md")).unwrap();
     Lab::run(|lab| {
         let _name_server = lab.name_server(OUTSIDE, OUTSIDE);
         let chat = Chat::start();

@@ -23,7 +23,7 @@ fn block(page: &str, heading: &str, language: &str) -> String {
 
 /// Returns the commands of an upgrade, without those whose comment has the text `skipped`.
 fn upgrade_steps(heading: &str, skipped: &str) -> String {
-    let block = block("upgrade.md", heading, "console");
+    let block = block("operate/upgrade.md", heading, "console");
     let lines =
         block.lines().filter(|line| !line.contains(skipped)).filter_map(|line| line.strip_prefix("$ "));
     format!(
