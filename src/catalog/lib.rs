@@ -108,7 +108,7 @@ pub use read::health_changes::{CatalogHealth, ChangeCause, HealthChange, Level, 
 pub use read::health_report::{HealthReport, REPORTED_CHECK, ReportedCause};
 pub use read::overview::{ListPart, ListRange, Overview};
 pub use read::roles::RoleFault;
-pub use read::standing::{Criteria, Reason, Standing, Verdict, judge};
+pub use read::standing::{Criteria, InstanceHealth, Reason, Standing, judge};
 pub use read::subscribe::{Subscribe, Subscription, WakeReason, Watcher, changes_of, wait_until};
 pub use read::topology::{Branch, BranchKind, Neighbour, Topology};
 pub use read::view::View;

@@ -5,6 +5,7 @@
 mod alias;
 mod counters;
 mod credentials;
+mod debouncer;
 mod definition;
 mod guard;
 mod guarded;
@@ -14,10 +15,10 @@ mod probe;
 mod runner;
 mod sidecar;
 mod spec;
-mod verdict;
 
 pub use counters::Counters;
 pub use credentials::without_credentials;
+pub use debouncer::StatusDebouncer;
 pub use definition::{Alias, CheckSpec, Definition, Kind, ServiceDefinition, ServiceSpec, Thresholds, Tls};
 pub use guard::{ExternalSettings, Forbidden, Guard, is_sensitive};
 pub use guarded::{GuardedProber, GuardedResult};
@@ -29,7 +30,6 @@ pub use probe::{HttpProbe, ProbeResult, Trust, run_command};
 pub use runner::{CheckUpdate, HINDERED_MAX, Resumption, Runner, Settings};
 pub use sidecar::{SIDECAR_CHECK, SIDECAR_SUFFIX, default_check_ids};
 pub use spec::Invalid;
-pub use verdict::Verdict;
 
 #[cfg(test)]
 mod tests;

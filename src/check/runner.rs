@@ -18,7 +18,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Alias, Counters, Definition, Kind, Verdict,
+    Alias, Counters, Definition, Kind, StatusDebouncer,
     alias::{self, AliasResult, Aliases},
     probe::{self, ProbeContext},
 };
@@ -298,14 +298,14 @@ impl Runner {
             }
             _ => {
                 let first = self.first_probe(&definition, resumption.is_some(), Instant::now());
-                let verdict = match &resumption {
-                    Some(Resumption::Probe(status)) => Verdict::resume(definition.thresholds, status),
-                    _ => Verdict::new(definition.thresholds),
+                let debouncer = match &resumption {
+                    Some(Resumption::Probe(status)) => StatusDebouncer::resume(definition.thresholds, status),
+                    _ => StatusDebouncer::new(definition.thresholds),
                 };
                 self.tasks.spawn_boxed(run_probe_loop(
                     definition.clone(),
                     first,
-                    verdict,
+                    debouncer,
                     extra.clone(),
                     generation,
                     shared,
@@ -362,7 +362,7 @@ fn connections_max() -> usize {
 async fn run_probe_loop(
     definition: Definition,
     mut next: Instant,
-    mut verdict: Verdict,
+    mut debouncer: StatusDebouncer,
     extra: Arc<ExtraProbes>,
     generation: u64,
     shared: Arc<Shared>,
@@ -402,15 +402,15 @@ async fn run_probe_loop(
                 next = next_run(next, definition.interval.min(HINDERED_RETRY), now).min(until);
                 continue;
             }
-            // The first result of a new verdict takes effect whatever the thresholds are.
-            verdict = Verdict::new(definition.thresholds);
+            // The first result of a new debouncer takes effect whatever the thresholds are.
+            debouncer = StatusDebouncer::new(definition.thresholds);
         } else {
             kept_until = None;
         }
         shared.counters.record_run(&definition.kind, &result.status, start.elapsed());
         let is_urgent = result.status != Status::Passing && definition.probes_sidecar();
         let interval = if is_urgent { SIDECAR_INTERVAL } else { definition.interval };
-        if let Some(status) = verdict.record(result.status) {
+        if let Some(status) = debouncer.record(result.status) {
             let is_open = tokio::select! {
                 () = cancel.cancelled() => return,
                 is_open = shared.send(&definition.id, status, result.output, generation) => is_open,

@@ -8,7 +8,7 @@ use std::{net::IpAddr, sync::Arc};
 use futures_util::future::join;
 
 use super::handler::RpcHandler;
-use lictor_api::audit::{Entry, Object, Outcome, Source, Verdict};
+use lictor_api::audit::{AuditResult, Entry, Object, Outcome, Source};
 use lictor_catalog::{
     Command, Invitation, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Target, Text, ZoneWrite, fold,
 };
@@ -29,7 +29,7 @@ pub struct AuditedHandler {
 
 type Response<T> = Pending<Result<T, Failure>>;
 
-const OK: Outcome = Outcome::new(Verdict::Ok);
+const OK: Outcome = Outcome::new(AuditResult::Ok);
 
 impl AuditedHandler {
     /// Starts the entry for a request. Returns `None` while the log is off. Otherwise the request gets an ID if it has
@@ -166,7 +166,7 @@ impl Handler for AuditedHandler {
     }
 
     fn propose(self: Arc<Self>, mut request: ProposeRequest) -> Response<Reply> {
-        let judge = |reply: &Reply| if reply.is_ok() { OK } else { Outcome::new(Verdict::Failed) };
+        let judge = |reply: &Reply| if reply.is_ok() { OK } else { Outcome::new(AuditResult::Failed) };
         follow(self.entry_of_command(&mut request), self.inner.clone().propose(request), judge)
     }
 
@@ -222,10 +222,12 @@ impl Handler for AuditedHandler {
             entry.has_secrets =
                 matches!(&result, Ok(HostResponse::Joined(joined)) if !joined.replication_token.0.is_empty());
             entry.finish(match &result {
-                Ok(HostResponse::Refused(_) | HostResponse::Deferred(_)) => Outcome::new(Verdict::Denied),
-                Ok(HostResponse::Status(status)) if status.secrets.is_err() => Outcome::new(Verdict::Denied),
+                Ok(HostResponse::Refused(_) | HostResponse::Deferred(_)) => Outcome::new(AuditResult::Denied),
+                Ok(HostResponse::Status(status)) if status.secrets.is_err() => {
+                    Outcome::new(AuditResult::Denied)
+                }
                 Ok(_) => OK,
-                Err(_) => Outcome::new(Verdict::Unknown),
+                Err(_) => Outcome::new(AuditResult::Unknown),
             });
             result
         })

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 use super::{
-    line::{Line, Object, Outcome, Source, Verdict, encode, shown, timestamp},
+    line::{AuditResult, Line, Object, Outcome, Source, encode, shown, timestamp},
     log::AuditLog,
     queue::Priority,
 };
@@ -58,7 +58,7 @@ impl Entry {
             has_secrets: false,
             needs_no_right: false,
             objects: Vec::new(),
-            outcome: Outcome::new(Verdict::Unknown),
+            outcome: Outcome::new(AuditResult::Unknown),
             log: log.clone(),
             cluster: cluster.clone(),
             id,
@@ -111,7 +111,7 @@ impl Entry {
     }
 
     fn is_denied(&self) -> bool {
-        self.outcome.verdict == Verdict::Denied
+        self.outcome.verdict == AuditResult::Denied
     }
 
     /// Sets the accessor if it is missing and this agent knows it now. Returns the lookup if a server must be asked.
@@ -136,9 +136,9 @@ impl Entry {
             other => other == Accessor::Recovery,
         });
         match self.outcome {
-            Outcome { verdict: Verdict::Denied, .. }
+            Outcome { verdict: AuditResult::Denied, .. }
             | Outcome { error: Some(ErrorKind::RateLimited), .. } => Priority::Denied,
-            Outcome { verdict: Verdict::Ok, .. } if has_token && !self.needs_no_right => Priority::Write,
+            Outcome { verdict: AuditResult::Ok, .. } if has_token && !self.needs_no_right => Priority::Write,
             _ => Priority::Attempt,
         }
     }

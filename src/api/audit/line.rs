@@ -34,7 +34,7 @@ pub(super) struct Line<'a> {
     /// Whether the response contains secrets of tokens.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub secrets: bool,
-    pub result: Verdict,
+    pub result: AuditResult,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,7 +80,7 @@ pub struct Object(Vec<(&'static str, String)>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    pub verdict: Verdict,
+    pub verdict: AuditResult,
     /// The status of an HTTP response.
     pub status: Option<u16>,
     pub error: Option<ErrorKind>,
@@ -88,7 +88,7 @@ pub struct Outcome {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Verdict {
+pub enum AuditResult {
     Ok,
     /// The response is `false`, because a condition was not met.
     Unchanged,
@@ -132,15 +132,15 @@ impl Serialize for Object {
 }
 
 impl Outcome {
-    pub const fn new(verdict: Verdict) -> Outcome {
+    pub const fn new(verdict: AuditResult) -> Outcome {
         Outcome { verdict, status: None, error: None }
     }
 
     pub fn of_error(kind: ErrorKind) -> Outcome {
         let verdict = match kind {
-            ErrorKind::MayHaveHappened => Verdict::Unknown,
-            _ if kind.is_forbidden() || kind == ErrorKind::InvalidCredentials => Verdict::Denied,
-            _ => Verdict::Failed,
+            ErrorKind::MayHaveHappened => AuditResult::Unknown,
+            _ if kind.is_forbidden() || kind == ErrorKind::InvalidCredentials => AuditResult::Denied,
+            _ => AuditResult::Failed,
         };
         Outcome { verdict, status: None, error: Some(kind).filter(|kind| *kind != ErrorKind::Other) }
     }

@@ -13,5 +13,5 @@ mod log;
 mod queue;
 
 pub use entry::Entry;
-pub use line::{Object, Outcome, Source, Verdict};
+pub use line::{AuditResult, Object, Outcome, Source};
 pub use log::{AuditLog, Prepared, Settings};

@@ -10,7 +10,7 @@ use super::{
     messages::{LoginRequest, LoginResponse, LogoutRequest, SignRequest},
     method::{Method, Traffic},
 };
-use crate::audit::{Entry, Object, Outcome, Source, Verdict};
+use crate::audit::{AuditResult, Entry, Object, Outcome, Source};
 use lictor_catalog::Secret;
 use lictor_cluster::pki::requested_identity;
 use lictor_rpc::RequestId;
@@ -89,11 +89,11 @@ impl Audited {
 
 fn outcome_of(code: Code) -> Outcome {
     Outcome::new(match code {
-        Code::Ok => Verdict::Ok,
-        Code::PermissionDenied | Code::Unauthenticated => Verdict::Denied,
+        Code::Ok => AuditResult::Ok,
+        Code::PermissionDenied | Code::Unauthenticated => AuditResult::Denied,
         // This is also the code of a write that was not confirmed.
-        Code::Unavailable => Verdict::Unknown,
-        _ => Verdict::Failed,
+        Code::Unavailable => AuditResult::Unknown,
+        _ => AuditResult::Failed,
     })
 }
 

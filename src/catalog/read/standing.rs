@@ -9,7 +9,7 @@ use crate::{
 
 /// The standing of an instance, and why it is not healthy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct InstanceHealth {
     pub standing: Standing,
     /// `None` for a healthy instance.
     pub reason: Option<Reason>,
@@ -53,14 +53,14 @@ pub enum Criteria<'a> {
 
 /// Judges an instance. `evidence` is what gossip shows this agent. A copy from [`FailedHosts::apply_reports`] and
 /// [`FailedHosts::mark`] already contains it, and has the same standing without it.
-pub fn judge(instance: &Instance, evidence: Option<&FailedHosts>, criteria: Criteria) -> Verdict {
+pub fn judge(instance: &Instance, evidence: Option<&FailedHosts>, criteria: Criteria) -> InstanceHealth {
     let reported = evidence.filter(|_| criteria.uses_reports()).and_then(|hosts| hosts.as_reported(instance));
     let instance = reported.as_ref().unwrap_or(instance);
     let is_host_gone =
         criteria.uses_failed_hosts() && evidence.is_some_and(|hosts| hosts.contains(&instance.node));
     let health = if is_host_gone { Health::Critical } else { criteria.health(instance) };
     if criteria.accepts(health) {
-        return Verdict::default();
+        return InstanceHealth::default();
     }
 
     let failing = || instance.all_checks().filter(|check| criteria.objects_to(check));
@@ -73,7 +73,7 @@ pub fn judge(instance: &Instance, evidence: Option<&FailedHosts>, criteria: Crit
     };
     let check = failing().min_by_key(|check| (Reason::of(check), Reverse(check.status.health())));
     let reason = check.map_or(Reason::HostFailedInGossip, |check| Reason::of(check));
-    Verdict { standing, reason: Some(reason), check: check.cloned() }
+    InstanceHealth { standing, reason: Some(reason), check: check.cloned() }
 }
 
 /// Returns the standing that a critical check causes.
@@ -86,7 +86,7 @@ fn standing_by(check: &Check) -> Standing {
     }
 }
 
-impl Verdict {
+impl InstanceHealth {
     pub fn is_healthy(&self) -> bool {
         self.reason.is_none()
     }

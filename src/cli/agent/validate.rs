@@ -49,7 +49,7 @@ pub struct Validate {
 /// The output of `-format json`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Verdict<'a> {
+struct ValidationReport<'a> {
     valid: bool,
     errors: Vec<&'a str>,
     warnings: Vec<String>,
@@ -63,7 +63,11 @@ pub fn validate(arguments: Validate) -> Outcome {
     let outcome = check(&arguments, &mut warnings);
     if arguments.output.is_json() {
         let errors = outcome.as_ref().err().map_or("", |failure| failure.text.trim_start_matches(FAILED));
-        print_serialized(&Verdict { valid: outcome.is_ok(), errors: errors.lines().collect(), warnings })?;
+        print_serialized(&ValidationReport {
+            valid: outcome.is_ok(),
+            errors: errors.lines().collect(),
+            warnings,
+        })?;
         return outcome.map_err(|_| Failure::silent(code));
     }
     warnings.iter().for_each(|warning| print_error(format_args!("Warning: {warning}")));

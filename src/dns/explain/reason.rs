@@ -6,7 +6,7 @@ use crate::{
     settings::Settings,
     zones::type_name,
 };
-use lictor_catalog::{Check, Exclusion, Health, Instance, REPORTED_CHECK, Reason, Text, Verdict};
+use lictor_catalog::{Check, Exclusion, Health, Instance, InstanceHealth, REPORTED_CHECK, Reason, Text};
 
 const UNCONFIRMED: &str = "the servers have not confirmed that";
 
@@ -89,7 +89,7 @@ pub fn report_note(instance: &Instance) -> Option<String> {
     Some(format!("the agent of {node} reports by gossip that {id} has the status {status}; {UNCONFIRMED}"))
 }
 
-fn unhealthy(instance: &Instance, verdict: &Verdict) -> String {
+fn unhealthy(instance: &Instance, verdict: &InstanceHealth) -> String {
     let node = &instance.node.name;
     let name = verdict.check.as_ref().map(|check| check.name_or_id().to_string()).unwrap_or_default();
     let warning =

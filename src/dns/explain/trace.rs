@@ -18,8 +18,8 @@ use crate::{
     },
 };
 use lictor_catalog::{
-    Access, Catalog, Criteria, DnsRoute, DnsTarget, Exclusion, Instance, Query, Standing, Text, Verdict,
-    View, fold,
+    Access, Catalog, Criteria, DnsRoute, DnsTarget, Exclusion, Instance, InstanceHealth, Query, Standing,
+    Text, View, fold,
 };
 
 /// Receives the data from which a responder builds a response.
@@ -104,7 +104,7 @@ pub enum Subject {
 pub enum InstanceResult {
     Answered,
     Excluded(Exclusion),
-    Unhealthy(Verdict),
+    Unhealthy(InstanceHealth),
     /// The response has no space for all instances, and contains others.
     NotChosen,
     /// The instance has no record of the queried type.

@@ -10,7 +10,7 @@ use crate::{
     respond::{AnswerContext, Lookup},
     select::{Rules, rules::Splits},
 };
-use lictor_catalog::{Criteria, FailedHosts, Instance, ServiceEntry, Verdict, fold, judge};
+use lictor_catalog::{Criteria, FailedHosts, Instance, InstanceHealth, ServiceEntry, fold, judge};
 
 /// The instances of a name.
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ impl AnswerContext<'_> {
         Criteria::AllChecks { only_passing: self.is_only_passing() }
     }
 
-    pub(crate) fn judge(&self, instance: &Instance, criteria: Criteria) -> Verdict {
+    pub(crate) fn judge(&self, instance: &Instance, criteria: Criteria) -> InstanceHealth {
         judge(instance, self.failed_hosts, criteria)
     }
 
@@ -46,7 +46,8 @@ impl AnswerContext<'_> {
     ) -> bool {
         let count = instances.len();
         let needs_last_resort = self.needs_last_resort(instances.iter().map(Deref::deref), criteria);
-        let is_answered = if needs_last_resort { Verdict::is_last_resort } else { Verdict::is_healthy };
+        let is_answered =
+            if needs_last_resort { InstanceHealth::is_last_resort } else { InstanceHealth::is_healthy };
         instances.retain(|instance| is_answered(&self.judge(instance, criteria)));
         instances.len() < count
     }

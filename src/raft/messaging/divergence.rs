@@ -24,7 +24,7 @@ pub enum Doubt {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum DivergenceAction {
     Follow,
     Refuse,
     /// Move the log aside, and join as a new server.
@@ -58,7 +58,7 @@ struct Refusal {
 const REFUSAL_TIME: Duration = Duration::from_secs(5);
 
 impl Judge {
-    pub fn verdict(&self, doubt: Doubt, leader: &Credentials) -> Verdict {
+    pub fn verdict(&self, doubt: Doubt, leader: &Credentials) -> DivergenceAction {
         // If the leader cannot compare the logs any more, only a server without a vote takes the risk. One that has left
         // still has the joint configuration that removes it.
         let votes = self.voters.0.last().is_some_and(|newest| newest.contains(&self.id));
@@ -66,10 +66,12 @@ impl Judge {
         // The servers that an operator has given up with a recovery must not undo it.
         let is_superseded = leader.recoveries < self.recoveries;
         match doubt {
-            Doubt::OnlyVoter if leader.supporters.len() > 1 && !is_superseded => Verdict::StartAgain,
-            Doubt::Contradiction if self.voters.is_majority(&leader.supporters) => Verdict::StartAgain,
-            Doubt::SelfElected if loses_nothing && !self.has_other_leader => Verdict::Follow,
-            _ => Verdict::Refuse,
+            Doubt::OnlyVoter if leader.supporters.len() > 1 && !is_superseded => DivergenceAction::StartAgain,
+            Doubt::Contradiction if self.voters.is_majority(&leader.supporters) => {
+                DivergenceAction::StartAgain
+            }
+            Doubt::SelfElected if loses_nothing && !self.has_other_leader => DivergenceAction::Follow,
+            _ => DivergenceAction::Refuse,
         }
     }
 }
@@ -100,7 +102,7 @@ pub fn contradict(one: LogId<ServerId>, other: LogId<ServerId>) -> bool {
 mod tests {
     use openraft::CommittedLeaderId;
 
-    use super::{Doubt::*, Verdict::*, *};
+    use super::{DivergenceAction::*, Doubt::*, *};
 
     #[test]
     fn server_gives_up_its_log_only_for_an_elected_leader() {

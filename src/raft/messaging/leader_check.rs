@@ -6,7 +6,7 @@ use openraft::{Entry, EntryPayload, LogId, RaftLogReader, Vote};
 use tokio::time::{Instant, timeout};
 
 use super::{
-    divergence::{Doubt, Judge, Verdict, contradict},
+    divergence::{DivergenceAction, Doubt, Judge, contradict},
     messages::{Committed, Credentials, Request, Response},
     network::Network,
 };
@@ -44,9 +44,9 @@ impl LeaderCheck<'_> {
         let Some(doubt) = self.doubt(leader, vote, entries) else { return Ok(()) };
         let address = leader.address.ok_or(REFUSAL)?;
         match Box::pin(self.judge(doubt, leader.id, address)).await {
-            Verdict::Follow => return Ok(()),
-            Verdict::Refuse => self.network.refusals().add(address, Instant::now()),
-            Verdict::StartAgain => {
+            DivergenceAction::Follow => return Ok(()),
+            DivergenceAction::Refuse => self.network.refusals().add(address, Instant::now()),
+            DivergenceAction::StartAgain => {
                 // Reads must end at once, although the agent takes a moment to stop.
                 let term = self.consensus.server_metrics().borrow().vote.leader_id.term;
                 self.network.election().replaced(term);
@@ -92,7 +92,7 @@ impl LeaderCheck<'_> {
         newest_voters.iter().any(|voter| *voter != leader.id).then_some(Doubt::SelfElected)
     }
 
-    async fn judge(&self, doubt: Doubt, leader: ServerId, address: SocketAddr) -> Verdict {
+    async fn judge(&self, doubt: Doubt, leader: ServerId, address: SocketAddr) -> DivergenceAction {
         // Ask the leader.
         let configuration = self.consensus.server_metrics().borrow().membership_config.clone();
         let voters = configuration.membership().get_joint_config().clone();
@@ -105,7 +105,7 @@ impl LeaderCheck<'_> {
         let peer = Peer { address, ..Peer::default() };
         let response =
             timeout(CREDENTIALS_WAIT, self.network.send(leader, &peer, Lane::Control, request)).await;
-        let Ok(Ok(Response::Credentials(credentials))) = response else { return Verdict::Refuse };
+        let Ok(Ok(Response::Credentials(credentials))) = response else { return DivergenceAction::Refuse };
 
         // Compare the response with the state of this server.
         let now = Instant::now();

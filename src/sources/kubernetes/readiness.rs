@@ -16,7 +16,7 @@ pub enum Readiness {
 }
 
 /// Why an instance is healthy, or as `Err` why it is not.
-pub type Verdict = Result<String, String>;
+pub type HealthReason = Result<String, String>;
 
 const PUBLISHED: &str = "but Kubernetes publishes it (publishNotReadyAddresses)";
 const UNKNOWN: &str = "Kubernetes reports no readiness, which counts as healthy";
@@ -39,7 +39,7 @@ impl Readiness {
         self < Readiness::NotReady
     }
 
-    pub fn of_pod(self) -> Verdict {
+    pub fn of_pod(self) -> HealthReason {
         match self {
             Readiness::Ready => Ok("the pod is ready".into()),
             Readiness::Unknown => Ok(UNKNOWN.into()),
@@ -52,7 +52,7 @@ impl Readiness {
 
     /// Returns the health of an address in front of several pods, of which this is the best state. `place` says where
     /// the pods are, such as `on the node`.
-    pub fn of_pods(self, place: &str) -> Verdict {
+    pub fn of_pods(self, place: &str) -> HealthReason {
         match self {
             Readiness::Ready => Ok(format!("a pod {place} is ready")),
             Readiness::Unknown => Ok(UNKNOWN.into()),

@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     objects::{Endpoint, NodeAddresses, Object},
-    readiness::{Readiness, Verdict},
+    readiness::{HealthReason, Readiness},
     settings::Settings,
 };
 use crate::instance::invalid;
@@ -42,7 +42,7 @@ pub struct Target<'a> {
     pub zone: &'a str,
     /// The slice that has the ports of a pod.
     pub slice: Option<&'a Object>,
-    pub verdict: Verdict,
+    pub verdict: HealthReason,
 }
 
 /// Targets by the end of their ID.
@@ -244,7 +244,7 @@ impl<'a> Source<'a> {
 }
 
 impl Target<'_> {
-    fn new(address: String, verdict: Verdict) -> Self {
+    fn new(address: String, verdict: HealthReason) -> Self {
         Target { address, ipv6: None, zone: "", slice: None, verdict }
     }
 }

@@ -16,7 +16,7 @@ use super::{
     routes::{self, Field},
 };
 use crate::{
-    audit::{self, Entry, Source, Verdict},
+    audit::{self, AuditResult, Entry, Source},
     http::{
         agent::Pending,
         request::{Api, Query},
@@ -115,10 +115,10 @@ impl Audited {
         self.entry.has_secrets = outcome.as_ref().is_ok_and(Reply::has_secrets);
         if !self.entry.is_write {
             self.entry.look_up_token().await;
-        } else if let (Ok(reply), Verdict::Ok) = (outcome, self.entry.outcome.verdict) {
+        } else if let (Ok(reply), AuditResult::Ok) = (outcome, self.entry.outcome.verdict) {
             self.response = copy_of(&mut reply.body).await;
             if self.response.trim_ascii() == b"false" {
-                self.entry.outcome.verdict = Verdict::Unchanged;
+                self.entry.outcome.verdict = AuditResult::Unchanged;
             }
         }
     }
@@ -131,7 +131,7 @@ impl Drop for Audited {
         }
         let exchange = Exchange {
             rest: &self.rest,
-            is_rest_public: self.names_token || self.entry.outcome.verdict == Verdict::Ok,
+            is_rest_public: self.names_token || self.entry.outcome.verdict == AuditResult::Ok,
             query: &self.query,
             body: self.body.get().map_or(&[][..], |body| &body[..]),
             response: &self.response,
@@ -149,9 +149,9 @@ fn error_kind(reply: &Reply) -> Option<ErrorKind> {
 
 fn outcome_of(status: StatusCode, kind: Option<ErrorKind>) -> audit::Outcome {
     let outcome = match kind {
-        _ if status.is_success() => audit::Outcome::new(Verdict::Ok),
+        _ if status.is_success() => audit::Outcome::new(AuditResult::Ok),
         // Some refusals have only their status.
-        None if status == StatusCode::FORBIDDEN => audit::Outcome::new(Verdict::Denied),
+        None if status == StatusCode::FORBIDDEN => audit::Outcome::new(AuditResult::Denied),
         kind => audit::Outcome::of_error(kind.unwrap_or(ErrorKind::Other)),
     };
     audit::Outcome { status: Some(status.as_u16()), ..outcome }

@@ -23,5 +23,5 @@ pub use overview::{Counts, FailingCheck, List, NodeSummary, ServiceSummary};
 pub use problem::Problem;
 pub use servers::Server;
 pub use services::{Condition, ServiceHealth};
-pub use verdict::{Status, Verdict};
+pub use verdict::{OverallStatus, Status};
 pub use versions::{VersionCount, VersionScope};

@@ -3,8 +3,9 @@
 use serde_json::{from_value, json};
 
 use super::{
-    Condition, Counts, Facts, FailingCheck, Member, Problem, ServiceSummary, Status,
-    Verdict::{Failing, Healthy, Unknown},
+    Condition, Counts, Facts, FailingCheck, Member,
+    OverallStatus::{Failing, Healthy, Unknown},
+    Problem, ServiceSummary, Status,
 };
 use crate::http::health_history::{CheckHistory, Time};
 use lictor_catalog::Level;

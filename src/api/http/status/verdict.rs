@@ -20,9 +20,9 @@ use lictor_cluster::problems::{Code, Kind};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Status {
-    pub verdict: Verdict,
+    pub verdict: OverallStatus,
     /// The verdict about lictor itself, without the health checks of its users.
-    pub lictor_verdict: Verdict,
+    pub lictor_verdict: OverallStatus,
     /// Whether the verdict fails only because of the `Reasons` of services. `lictor status -wait` ignores those.
     #[serde(rename = "OnlyNamesFail", default, skip_serializing_if = "std::ops::Not::not")]
     pub fails_only_by_names: bool,
@@ -56,7 +56,7 @@ pub struct Status {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Verdict {
+pub enum OverallStatus {
     Healthy,
     Failing,
     /// Nothing is known to fail, but a part of the state could not be read.
@@ -115,11 +115,11 @@ impl Status {
         let anything_fails =
             lictor_fails || overview.checks.failing > 0 || problems.iter().any(Problem::is_fault);
         let is_incomplete = problems.iter().any(|problem| problem.is(Kind::Unknown));
-        let otherwise = if is_incomplete { Verdict::Unknown } else { Verdict::Healthy };
+        let otherwise = if is_incomplete { OverallStatus::Unknown } else { OverallStatus::Healthy };
 
         Status {
-            verdict: if anything_fails || names_fail { Verdict::Failing } else { otherwise },
-            lictor_verdict: if lictor_fails { Verdict::Failing } else { otherwise },
+            verdict: if anything_fails || names_fail { OverallStatus::Failing } else { otherwise },
+            lictor_verdict: if lictor_fails { OverallStatus::Failing } else { otherwise },
             fails_only_by_names: names_fail && !anything_fails,
             datacenter: overview.datacenter,
             service_health,

@@ -56,7 +56,7 @@ struct ListFields {
 
 /// Whether a connection is allowed, and why.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Verdict<'a> {
+pub struct ConnectionDecision<'a> {
     pub is_allowed: bool,
     /// The intention that decided. `None` if the default policy did.
     pub intention: Option<&'a Intention>,
@@ -152,11 +152,11 @@ impl IntentionList {
     /// Decides whether the service `source` may connect. The time does not depend on the number of intentions.
     ///
     /// An intention with permissions denies, because a connection has no request that could match them.
-    pub fn decide(&self, source: &str) -> Verdict<'_> {
+    pub fn decide(&self, source: &str) -> ConnectionDecision<'_> {
         let positions = [self.positions.get(source), self.positions.get(WILDCARD)];
         let intention = positions.into_iter().flatten().min().map(|at| &self.intentions[*at]);
         let is_allowed = intention.map_or(self.default_allow, |it| it.action == Action::Allow);
-        Verdict { is_allowed, intention }
+        ConnectionDecision { is_allowed, intention }
     }
 }
 
@@ -166,7 +166,7 @@ impl From<ListFields> for IntentionList {
     }
 }
 
-impl Verdict<'_> {
+impl ConnectionDecision<'_> {
     /// Returns the reason in Consul's words.
     pub fn reason(&self) -> String {
         let Some(intention) = self.intention else { return "Default behavior configured by ACLs".into() };

@@ -24,7 +24,7 @@ use crate::{
 };
 use lictor_api::http::{
     Time,
-    status::{Problem, Status, Verdict},
+    status::{OverallStatus, Problem, Status},
 };
 use lictor_cluster::problems::Code;
 use lictor_io::pace::STEADY;
@@ -78,21 +78,23 @@ pub async fn status(client: Client, arguments: Arguments) -> Outcome {
     exit(arguments.verdict(&status))
 }
 
-fn exit(verdict: Verdict) -> Outcome {
+fn exit(verdict: OverallStatus) -> Outcome {
     match verdict {
-        Verdict::Healthy => Ok(()),
-        Verdict::Failing => Err(Failure::silent(FAILING)),
-        Verdict::Unknown => Err(Failure::silent(UNKNOWN)),
+        OverallStatus::Healthy => Ok(()),
+        OverallStatus::Failing => Err(Failure::silent(FAILING)),
+        OverallStatus::Unknown => Err(Failure::silent(UNKNOWN)),
     }
 }
 
 impl Arguments {
     /// Returns the verdict that the flags select.
-    fn verdict(&self, status: &Status) -> Verdict {
+    fn verdict(&self, status: &Status) -> OverallStatus {
         let ignores_names = self.wait.is_some() && status.fails_only_by_names;
         match if self.lictor_only || ignores_names { status.lictor_verdict } else { status.verdict } {
-            Verdict::Healthy if self.wait.is_some() && !status.lists_leader() => Verdict::Unknown,
-            Verdict::Healthy if self.wait.is_some() && !status.has_all_votes() => Verdict::Failing,
+            OverallStatus::Healthy if self.wait.is_some() && !status.lists_leader() => OverallStatus::Unknown,
+            OverallStatus::Healthy if self.wait.is_some() && !status.has_all_votes() => {
+                OverallStatus::Failing
+            }
             verdict => verdict,
         }
     }
@@ -104,7 +106,7 @@ async fn wait(client: &Client, arguments: &Arguments, time: Duration) -> Result<
     // The first attempt always completes, so that there is a status to show.
     let mut last = read(client).await;
     let poll = async {
-        while !last.as_ref().is_ok_and(|status| arguments.verdict(status) == Verdict::Healthy) {
+        while !last.as_ref().is_ok_and(|status| arguments.verdict(status) == OverallStatus::Healthy) {
             sleep(STEADY).await;
             last = read(client).await;
         }

@@ -12,7 +12,7 @@ use crate::{
     flags::duration_text,
     output::print_error,
 };
-use lictor_api::http::status::{Condition, Counts, List, ServiceHealth, Verdict};
+use lictor_api::http::status::{Condition, Counts, List, OverallStatus, ServiceHealth};
 use lictor_io::{pace::STEADY, telemetry::escape_controls};
 
 /// The verdict about one service.
@@ -20,7 +20,7 @@ use lictor_io::{pace::STEADY, telemetry::escape_controls};
 #[serde(rename_all = "PascalCase")]
 pub struct Report {
     name: String,
-    pub verdict: Verdict,
+    pub verdict: OverallStatus,
     /// Sentences that say why the service is not known to be healthy.
     reasons: Vec<String>,
 }
@@ -45,7 +45,7 @@ pub async fn wait(client: &Client, name: &str, time: Duration) -> Result<Report,
         return Ok(last);
     }
     let poll = async {
-        while last.verdict != Verdict::Healthy {
+        while last.verdict != OverallStatus::Healthy {
             sleep(STEADY).await;
             last = judge(client, name).await;
         }
@@ -60,14 +60,14 @@ async fn judge(client: &Client, name: &str) -> Report {
     let (verdict, reasons) = match read_verdict(client, name).await {
         Ok(found) => found,
         Err(ReadError::NoDatacenter { .. }) => {
-            (Verdict::Unknown, vec!["the datacenter has no leader yet".into()])
+            (OverallStatus::Unknown, vec!["the datacenter has no leader yet".into()])
         }
-        Err(ReadError::Unreadable { cause, .. }) => (Verdict::Unknown, vec![cause.to_string()]),
+        Err(ReadError::Unreadable { cause, .. }) => (OverallStatus::Unknown, vec![cause.to_string()]),
     };
     Report { name: name.into(), verdict, reasons }
 }
 
-async fn read_verdict(client: &Client, name: &str) -> Result<(Verdict, Vec<String>), ReadError> {
+async fn read_verdict(client: &Client, name: &str) -> Result<(OverallStatus, Vec<String>), ReadError> {
     // The leader counts, because a replica may still have the health from before a restart.
     let request = || {
         Request::get(format!("/v1/catalog/overview/service/{name}")).with("consistent", "").with("limit", "0")
@@ -76,7 +76,7 @@ async fn read_verdict(client: &Client, name: &str) -> Result<(Verdict, Vec<Strin
     let sidecars: Instances = client.read(request().with("sidecars", "")).await?;
     if health.instances == 0 {
         reasons.push("it has no instance that the token may read".into());
-        if let (Verdict::Failing, known) = verdict_in_list(&read(client).await?.service_health, name) {
+        if let (OverallStatus::Failing, known) = verdict_in_list(&read(client).await?.service_health, name) {
             reasons.extend(known);
         }
     }
@@ -90,23 +90,23 @@ async fn read_verdict(client: &Client, name: &str) -> Result<(Verdict, Vec<Strin
     if reasons.is_empty() {
         Ok(verdict_in_list(&read(client).await?.service_health, name))
     } else {
-        Ok((Verdict::Failing, reasons))
+        Ok((OverallStatus::Failing, reasons))
     }
 }
 
 /// Judges a service whose checks pass. The status may know other reasons, such as a name without an answer.
-fn verdict_in_list(services: &List<ServiceHealth>, name: &str) -> (Verdict, Vec<String>) {
+fn verdict_in_list(services: &List<ServiceHealth>, name: &str) -> (OverallStatus, Vec<String>) {
     let may_lack_down_service = services.failing > services.items.len()
         && services.items.iter().all(|service| service.condition == Condition::Down);
     match services.items.iter().find(|service| service.name.eq_ignore_ascii_case(name)) {
         Some(service) if !service.reasons.is_empty() && service.condition == Condition::Down => {
-            (Verdict::Failing, service.reasons.clone())
+            (OverallStatus::Failing, service.reasons.clone())
         }
         None if may_lack_down_service => (
-            Verdict::Unknown,
+            OverallStatus::Unknown,
             vec!["its checks pass, but more services are down than the status lists".into()],
         ),
-        _ => (Verdict::Healthy, Vec::new()),
+        _ => (OverallStatus::Healthy, Vec::new()),
     }
 }
 
@@ -114,9 +114,9 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = escape_controls(&self.name);
         match self.verdict {
-            Verdict::Healthy => write!(f, "{name} is healthy"),
-            Verdict::Failing => write!(f, "{name} is not healthy:"),
-            Verdict::Unknown => write!(f, "The health of {name} is not known:"),
+            OverallStatus::Healthy => write!(f, "{name} is healthy"),
+            OverallStatus::Failing => write!(f, "{name} is not healthy:"),
+            OverallStatus::Unknown => write!(f, "The health of {name} is not known:"),
         }?;
         self.reasons.iter().try_for_each(|reason| write!(f, "\n  {}", escape_controls(reason)))
     }
@@ -135,9 +135,11 @@ mod tests {
             reasons,
             ..ServiceHealth::default()
         };
-        for (name, failing, expected) in
-            [("web", 1, Verdict::Failing), ("db", 1, Verdict::Healthy), ("db", 2, Verdict::Unknown)]
-        {
+        for (name, failing, expected) in [
+            ("web", 1, OverallStatus::Failing),
+            ("db", 1, OverallStatus::Healthy),
+            ("db", 2, OverallStatus::Unknown),
+        ] {
             let services = List { total: 3, failing, matching: 3, items: vec![down.clone()] };
             assert_eq!(
                 verdict_in_list(&services, name).0,

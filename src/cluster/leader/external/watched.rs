@@ -13,7 +13,7 @@ use std::{
 
 use super::selection::{REFUSED, has_run, refusal};
 use lictor_catalog::{Check, Command, Op, RowVerb, Service, Status};
-use lictor_check::{Definition, GuardedResult, ProbeResult, Verdict, cut_output};
+use lictor_check::{Definition, GuardedResult, ProbeResult, StatusDebouncer, cut_output};
 
 /// A check that the leader runs.
 pub struct Watched {
@@ -27,7 +27,7 @@ pub struct Watched {
     /// When the output was last written.
     written: Option<Instant>,
     critical_since: Option<Instant>,
-    verdict: Verdict,
+    debouncer: StatusDebouncer,
 }
 
 /// The results of one run of a check.
@@ -66,12 +66,20 @@ const REASON_BYTES_MAX: usize = 256;
 
 impl Watched {
     pub fn new(check: Arc<Check>, definition: Definition) -> Watched {
-        let verdict = match has_run(&check) {
-            true => Verdict::resume(definition.thresholds, &check.status),
-            false => Verdict::new(definition.thresholds),
+        let debouncer = match has_run(&check) {
+            true => StatusDebouncer::resume(definition.thresholds, &check.status),
+            false => StatusDebouncer::new(definition.thresholds),
         };
         let definition = Arc::new(definition);
-        Watched { check, definition, disputes: 0, asked: None, written: None, critical_since: None, verdict }
+        Watched {
+            check,
+            definition,
+            disputes: 0,
+            asked: None,
+            written: None,
+            critical_since: None,
+            debouncer,
+        }
     }
 
     /// Returns the status that the next probe may have without another server being asked, besides passing.
@@ -108,7 +116,7 @@ impl Watched {
             _ => own,
         };
 
-        let Some(status) = self.verdict.record(result.status) else { return Step::Keep };
+        let Some(status) = self.debouncer.record(result.status) else { return Step::Keep };
         let result = ProbeResult { status, ..result };
         if result.status == Status::Critical && may_remove {
             let since = *self.critical_since.insert(critical_since.unwrap_or(now));

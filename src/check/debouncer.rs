@@ -13,15 +13,15 @@ use lictor_catalog::Status;
 /// A success resets the number of failures, and the other way round. Both start at their threshold, so that
 /// the first result takes effect at once.
 #[derive(Clone, Debug)]
-pub struct Verdict {
+pub struct StatusDebouncer {
     thresholds: Thresholds,
     successes: u32,
     failures: u32,
 }
 
-impl Verdict {
+impl StatusDebouncer {
     pub fn new(thresholds: Thresholds) -> Self {
-        Verdict {
+        StatusDebouncer {
             thresholds,
             successes: thresholds.success_before_passing,
             failures: thresholds.failures_before_critical,
@@ -31,8 +31,8 @@ impl Verdict {
     /// Continues with a status from before a restart, so that the thresholds also apply to the first result.
     pub fn resume(thresholds: Thresholds, status: &Status) -> Self {
         match status {
-            Status::Critical => Verdict { successes: 0, ..Verdict::new(thresholds) },
-            _ => Verdict { failures: 0, ..Verdict::new(thresholds) },
+            Status::Critical => StatusDebouncer { successes: 0, ..StatusDebouncer::new(thresholds) },
+            _ => StatusDebouncer { failures: 0, ..StatusDebouncer::new(thresholds) },
         }
     }
 
@@ -74,7 +74,7 @@ mod tests {
             ((3, 2, 2), "c", "c"),
         ];
         for ((passing, warning, critical), results, expected) in table {
-            let mut verdict = Verdict::new(Thresholds {
+            let mut debouncer = StatusDebouncer::new(Thresholds {
                 success_before_passing: passing,
                 failures_before_warning: warning,
                 failures_before_critical: critical,
@@ -85,7 +85,7 @@ mod tests {
                     'w' => Status::Warning,
                     _ => Status::Critical,
                 };
-                verdict.record(result).map_or('.', |status| status.as_str().chars().next().unwrap_or('?'))
+                debouncer.record(result).map_or('.', |status| status.as_str().chars().next().unwrap_or('?'))
             });
             assert_eq!(statuses.collect::<String>(), expected, "{results} at {passing}/{warning}/{critical}");
         }
