@@ -4,7 +4,7 @@
 //! lictor invite ─HTTP─> decide::invite ─> catalog, and an InvitationLine for the host
 //! lictor init ─> host::join ────> Admissions ─> decide::join ─> catalog
 //! agent ─> host::certificate ───> Admissions ─> decide::sign ─> authority
-//! agent ─> host::fetch ─────────> Admissions ─> decide::secrets, decide::standing
+//! agent ─> host::fetch ─────────> Admissions ─> decide::secrets, decide::validity
 //! lictor remove, lictor reset ──> server::removal ─> catalog
 //! ```
 //!

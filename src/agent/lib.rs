@@ -32,7 +32,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use gossip::{membership, wan};
 use host::presence::Departure;
-use lictor_admission::host::{Joins, Keeper, standing::Objection};
+use lictor_admission::host::{Joins, Keeper, validity::Objection};
 use lictor_api::audit::AuditLog;
 use lictor_catalog::Subscribe;
 use lictor_check::Runner;
@@ -258,7 +258,7 @@ impl Agent {
             spawn_until(&mut tasks, &stop, lictor_local::watch_listeners(registrations.clone()));
         }
         shared.stay_present(&mut tasks, &stop);
-        spawn_until(&mut tasks, &stop, host::standing::follow(shared.clone()));
+        spawn_until(&mut tasks, &stop, host::validity::follow(shared.clone()));
         let joins = Joins { lan: pool.joining.addresses.clone(), wan: wan_pool.joining.addresses.clone() };
         shared.run_pools((pool, pool_task), (wan_pool, wan_task), &mut tasks, &stop);
         if is_full {

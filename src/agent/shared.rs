@@ -22,7 +22,7 @@ use super::{
 };
 use lictor_admission::host::{
     Keeper,
-    standing::{Objection, RefusedCopy},
+    validity::{Objection, RefusedCopy},
 };
 use lictor_admission::services::records::{ROTATION_WAIT, Records};
 use lictor_api::{audit::AuditLog, http};

@@ -101,6 +101,7 @@ pub use query::{
     Exclusion, Failover, FailoverTarget, InvalidTemplate, Query, QueryNotFound, QueryResult, QueryWrite,
     ServiceQuery, Source, Template,
 };
+pub use read::answer_rank::{AnswerRank, Criteria, InstanceHealth, Reason, judge};
 pub use read::caller::Caller;
 pub use read::drains::{Drains, LastInstance};
 pub use read::failed_hosts::FailedHosts;
@@ -108,7 +109,6 @@ pub use read::health_changes::{CatalogHealth, ChangeCause, HealthChange, Level, 
 pub use read::health_report::{HealthReport, REPORTED_CHECK, ReportedCause};
 pub use read::overview::{ListPart, ListRange, Overview};
 pub use read::roles::RoleFault;
-pub use read::standing::{Criteria, InstanceHealth, Reason, Standing, judge};
 pub use read::subscribe::{Subscribe, Subscription, WakeReason, Watcher, changes_of, wait_until};
 pub use read::topology::{Branch, BranchKind, Neighbour, Topology};
 pub use read::view::View;

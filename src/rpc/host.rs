@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::{
     attribution::RequestId,
-    host_secrets::{HostStatus, NoSecrets, SecretsRequest, SecretsResponse, Standing},
+    host_secrets::{HostStatus, HostValidity, NoSecrets, SecretsRequest, SecretsResponse},
 };
 use lictor_catalog::{HostAgent, HostRole, Secret, Text};
 
@@ -45,10 +45,11 @@ pub enum HostAction {
         node: Text,
         is_server: bool,
     },
-    /// Asks a server of the host's datacenter for the [`Standing`] of the agent at `address`. An agent that is known to
+    /// Asks a server of the host's datacenter for the [`HostValidity`] of the agent at `address`. An agent that is known to
     /// be a copy sets `is_copy`, and repeats the request so that the servers keep reporting it. The address is
     /// unspecified if no agent runs.
-    Standing {
+    #[serde(rename = "Standing")]
+    Validity {
         token: Secret,
         node_id: Uuid,
         address: IpAddr,
@@ -114,9 +115,10 @@ pub enum HostResponse {
     Joined(Box<Joined>),
     /// The host is removed, after `Withdraw` or `Leave`.
     Withdrawn,
-    Standing(Standing),
+    #[serde(rename = "Standing")]
+    Validity(HostValidity),
     Secrets(Box<SecretsResponse>),
-    /// The response to a request for secrets that also asks for the standing or the removed servers.
+    /// The response to a request for secrets that also asks for the validity or the removed servers.
     Status(Box<HostStatus>),
     /// The servers have not stored the key of this host. Its token may be able to register it.
     UnknownKey,
@@ -174,6 +176,6 @@ impl<E: ToString> From<Result<HostResponse, E>> for HostStatus {
             Ok(HostResponse::Deferred(reason)) | Err(reason) => Err(NoSecrets::Unavailable(reason)),
             Ok(_) => Err(NoSecrets::UnknownKey),
         };
-        HostStatus { secrets, standing: None, removed_servers: None }
+        HostStatus { secrets, validity: None, removed_servers: None }
     }
 }

@@ -30,7 +30,7 @@ pub struct SecretsRequest {
     /// The version that a client agent has completed in a rotation. Such a request is only a report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub completed: Option<u64>,
-    /// Asks for the [`Standing`] of the agent, too.
+    /// Asks for the [`HostValidity`] of the agent, too.
     pub inquiry: Option<Inquiry>,
     /// Whether the host asks for the removed servers, too.
     pub needs_removed_servers: bool,
@@ -46,18 +46,19 @@ pub struct Inquiry {
     pub address: IpAddr,
 }
 
-/// A server's response to a signed request. The standing and the removed servers are sent only on request, and need no leader.
+/// A server's response to a signed request. The validity and the removed servers are sent only on request, and need no leader.
 #[derive(Serialize, Deserialize)]
 pub struct HostStatus {
     pub secrets: Result<SecretsResponse, NoSecrets>,
-    pub standing: Option<Standing>,
+    #[serde(rename = "standing")]
+    pub validity: Option<HostValidity>,
     /// The accessor IDs in the certificates of the servers that were removed from the server's datacenter.
     pub removed_servers: Option<BTreeSet<Uuid>>,
 }
 
 /// Whether an agent may act as the host whose token it has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
+pub enum HostValidity {
     /// The server knows no objection.
     Good,
     /// An agent at this other address runs with the same identity, and the pool has accepted that one.

@@ -72,7 +72,7 @@ pub use enrollment::{EnrollRequest, SecretsConnection, request_rights, responds,
 pub use error_kind::ErrorKind;
 pub use host::{HostAction, HostOrigin, HostRequest, HostResponse, HttpsRequest, Joined, KeyringChange};
 pub use host_secrets::{
-    HostSecrets, HostStatus, Inquiry, KeyStep, NoSecrets, SecretsRequest, SecretsResponse, Standing,
+    HostSecrets, HostStatus, HostValidity, Inquiry, KeyStep, NoSecrets, SecretsRequest, SecretsResponse,
 };
 pub use lanes::{Lane, LaneError, Lanes};
 pub use listen::{BindError, Limits, Server};

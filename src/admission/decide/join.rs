@@ -13,7 +13,7 @@ use lictor_catalog::{
     Secret, Text, UNKNOWN_INVITATION, check_host_name, fold,
 };
 use lictor_gossip::Members;
-use lictor_rpc::{HostOrigin, HostResponse, Joined, Standing};
+use lictor_rpc::{HostOrigin, HostResponse, HostValidity, Joined};
 
 /// What a server knows about its datacenter when it decides.
 #[derive(Clone, Copy)]
@@ -249,7 +249,7 @@ fn awaits_agent(node: &NodeEntry) -> bool {
 pub fn describe_invitation(catalog: &Catalog, secret: &Secret, id: Uuid) -> HostResponse {
     let host = catalog.token_by_secret(&secret.0).and_then(|token| token.host.as_deref());
     match (host, catalog.invitation(id)) {
-        (Some(host), _) if host.is_removed => HostResponse::Standing(Standing::Removed),
+        (Some(host), _) if host.is_removed => HostResponse::Validity(HostValidity::Removed),
         (Some(_), Some(invitation)) => {
             HostResponse::Invitation { role: invitation.role, datacenter: invitation.datacenter.clone() }
         }

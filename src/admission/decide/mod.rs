@@ -15,6 +15,6 @@ pub mod rights;
 pub(crate) mod secrets;
 pub mod services;
 pub(crate) mod sign;
-pub(crate) mod standing;
 #[cfg(test)]
 mod tests;
+pub(crate) mod validity;

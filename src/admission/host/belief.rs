@@ -36,7 +36,7 @@ pub struct Answer {
 /// The part of an answer that is to be believed.
 #[derive(Clone, Copy)]
 pub enum Claim<'a> {
-    Standing,
+    Validity,
     RemovedServers,
     /// The secrets, which compete with those in all answers to the same request.
     Secrets(&'a [Answer]),
@@ -79,11 +79,11 @@ pub fn believe(stored: &Stored, answer: &Answer, claim: Claim) -> Result<(), Dou
     let all = match claim {
         _ if answer.is_removed(stored) => return Err(Doubt::Removed),
         _ if answer.server.is_hearsay && answer.server.key.is_none() => return Err(Doubt::Stranger),
-        Claim::Standing if answer.is_from(Kind::Wan) => return Err(Doubt::OtherDatacenter),
+        Claim::Validity if answer.is_from(Kind::Wan) => return Err(Doubt::OtherDatacenter),
         // A stolen server could list all others as removed, for good. After its own removal, it is no longer a member.
         Claim::RemovedServers if !answer.server.is_member => return Err(Doubt::NotMember),
         Claim::RemovedServers if answer.server.is_foreign => return Err(Doubt::Foreign),
-        Claim::Standing | Claim::RemovedServers => return Ok(()),
+        Claim::Validity | Claim::RemovedServers => return Ok(()),
         Claim::Secrets(all) => all,
     };
     let secrets = answer.acceptable_secrets(stored)?;

@@ -31,8 +31,8 @@ use lictor_cluster::{Server, ServerView, join::JoinAddress};
 use lictor_gossip::{Kind, Member, Status};
 use lictor_io::{mutex::lock, net::Stream};
 use lictor_rpc::{
-    ConnectError, HostAction, HostResponse, HostStatus, NoSecrets, SecretsConnection, SecretsRequest,
-    SecretsResponse, Standing, Wait,
+    ConnectError, HostAction, HostResponse, HostStatus, HostValidity, NoSecrets, SecretsConnection,
+    SecretsRequest, SecretsResponse, Wait,
 };
 
 /// The addresses in `retry_join` and `retry_join_wan`.
@@ -121,9 +121,9 @@ impl Fetcher {
             answer.server.is_overruled = needs_primary && is_neighbour && !is_named;
             // The neighbours of a server that has lost the primary datacenter answer sooner than that.
             let is_enough = answer.is_known(&stored) && !(is_neighbour && answer.is_no_news(&stored));
-            // Without gossip, only the standing matters, and any server may object.
+            // Without gossip, only the validity matters, and any server may object.
             let has_gossip = self.context.pool.ended().borrow().is_none();
-            if answer.status.standing.is_some_and(|standing| standing != Standing::Good) {
+            if answer.status.validity.is_some_and(|validity| validity != HostValidity::Good) {
                 deadline = Instant::now();
             } else if has_gossip && has_secrets(&answer) && (is_enough || stored.secrets.is_none()) {
                 deadline = deadline.min(Instant::now() + OTHERS_WAIT);
@@ -279,7 +279,7 @@ impl Fetcher {
 
         // Only the parts that this agent has asked for count.
         status.removed_servers = status.removed_servers.filter(|_| request.needs_removed_servers);
-        status.standing = status.standing.filter(|_| request.inquiry.is_some());
+        status.validity = status.validity.filter(|_| request.inquiry.is_some());
         let id = status.secrets.as_ref().ok().and_then(|response| response.datacenter_id);
         server.is_foreign = id.zip(*cluster.datacenter_id().borrow()).is_some_and(|(id, own)| id != own);
         let member = self.living_servers().find(|member| member.rpc_address() == Some(from.0));

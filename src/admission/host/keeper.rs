@@ -20,8 +20,8 @@ use super::{
     key::{DisplacedKeys, HostKey, HostProver, KEY_FILE, authority_key, is_credential_of},
     rejoin,
     sidecar::SidecarKey,
-    standing::Objection,
     stored::{Stored, authorities},
+    validity::Objection,
 };
 use crate::decide::progress::Patience;
 use lictor_catalog::{HostAgent, Key, Secret};

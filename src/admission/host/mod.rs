@@ -17,9 +17,9 @@ pub(crate) mod key;
 mod key_wait;
 pub mod rejoin;
 mod sidecar;
-pub mod standing;
 pub(crate) mod steps;
 pub(crate) mod stored;
+pub mod validity;
 
 pub use fetch::Joins;
 pub use files::{SECRETS_FILE, SERVERS_FILE, stored_servers};

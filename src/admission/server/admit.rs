@@ -20,7 +20,7 @@ use crate::{
         join::{self, Candidate, JoinError, Situation},
         place::Position,
         sign::{Claim, SignError},
-        standing::Finding,
+        validity::Finding,
     },
 };
 use lictor_catalog::{
@@ -30,7 +30,8 @@ use lictor_cluster::{Consistency, Place, Sender, Server, WriteError, now, unix_n
 use lictor_gossip::PoolEnded;
 use lictor_io::{clock, mutex::lock, random, task::spawn_blocking};
 use lictor_rpc::{
-    HostAction, HostOrigin, HostRequest, HostResponse, Inquiry, Joined, RequestId, Standing, Wait, ask_any,
+    HostAction, HostOrigin, HostRequest, HostResponse, HostValidity, Inquiry, Joined, RequestId, Wait,
+    ask_any,
 };
 
 /// Answers the requests of invited hosts.
@@ -225,12 +226,12 @@ impl Admissions {
                 Ok(write) => self.remove(write).await,
                 Err(error) => Ok(HostResponse::Refused(error.to_string())),
             },
-            HostAction::Standing { token, node_id, address, is_copy } => {
-                let standing =
-                    self.standing(&Inquiry { token, node_id, address }, is_copy, origin.address).await;
-                Ok(standing.map_or(
+            HostAction::Validity { token, node_id, address, is_copy } => {
+                let validity =
+                    self.validity(&Inquiry { token, node_id, address }, is_copy, origin.address).await;
+                Ok(validity.map_or(
                     HostResponse::Deferred(SignError::UnknownHost.to_string()),
-                    HostResponse::Standing,
+                    HostResponse::Validity,
                 ))
             }
             HostAction::Secrets(request) => self.answer_secrets(&request, origin, false, None).await,
@@ -249,23 +250,28 @@ impl Admissions {
     }
 
     /// Decides whether an agent may act as its host, and reports a copy. Returns `None` for an unknown host.
-    pub(super) async fn standing(&self, agent: &Inquiry, is_copy: bool, from: IpAddr) -> Option<Standing> {
+    pub(super) async fn validity(
+        &self,
+        agent: &Inquiry,
+        is_copy: bool,
+        from: IpAddr,
+    ) -> Option<HostValidity> {
         let examine = || self.decide(|situation| situation.examine(&agent.token, agent.address));
-        let (node, standing) = match examine() {
+        let (node, validity) = match examine() {
             Finding::Unknown => return None,
-            Finding::Removed => return Some(Standing::Removed),
+            Finding::Removed => return Some(HostValidity::Removed),
             // The ping reaches the asking agent itself if the pool has accepted its address meanwhile.
             Finding::Twin { node, address: original }
                 if self.responds(&node).await && matches!(examine(), Finding::Twin { .. }) =>
             {
-                (node, Standing::Copy { original })
+                (node, HostValidity::Copy { original })
             }
-            Finding::Twin { node, .. } | Finding::Alone { node } => (node, Standing::Good),
+            Finding::Twin { node, .. } | Finding::Alone { node } => (node, HostValidity::Good),
         };
-        if (is_copy || standing != Standing::Good) && !agent.address.is_unspecified() {
+        if (is_copy || validity != HostValidity::Good) && !agent.address.is_unspecified() {
             self.server.report_copy(&node, agent.address, from);
         }
-        Some(standing)
+        Some(validity)
     }
 
     async fn authorities(&self) -> Result<Vec<Vec<u8>>, AnswerError> {

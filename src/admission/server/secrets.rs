@@ -22,8 +22,8 @@ use lictor_catalog::{HostWrite, SecretsWrite, Subscribe, WITH_HOST_CHANGES, fold
 use lictor_gossip::Kind;
 use lictor_io::{mutex::lock, net::tls::host_key_id};
 use lictor_rpc::{
-    HostAction, HostOrigin, HostResponse, HostStatus, KeyStep, KeyringChange, RequestId, SecretsRequest,
-    SecretsResponse, Standing, Wait,
+    HostAction, HostOrigin, HostResponse, HostStatus, HostValidity, KeyStep, KeyringChange, RequestId,
+    SecretsRequest, SecretsResponse, Wait,
 };
 
 const NOT_MANAGED: &str = "these servers hand out no secrets, because they were secured by hand";
@@ -75,16 +75,16 @@ impl Admissions {
         secrets: impl Future<Output = Result<HostResponse, AnswerError>>,
     ) -> HostResponse {
         let secrets = timeout((Wait::RELAYED.0 + Wait::DIRECT.0) / 2, secrets);
-        let standing = async { self.standing(request.inquiry.as_ref()?, false, from).await }.await;
-        let secrets = match standing {
-            None | Some(Standing::Good) if !request.skips_secrets => {
+        let validity = async { self.validity(request.inquiry.as_ref()?, false, from).await }.await;
+        let secrets = match validity {
+            None | Some(HostValidity::Good) if !request.skips_secrets => {
                 secrets.await.unwrap_or(Err(AnswerError::NoLeader))
             }
             _ => Ok(HostResponse::Deferred("the server has left out the secrets".into())),
         };
         let list = || removed_servers(&self.server.raft().catalog(), self.context.datacenter());
         let removed_servers = request.needs_removed_servers.then(list);
-        HostResponse::Status(HostStatus { standing, removed_servers, ..secrets.into() }.into())
+        HostResponse::Status(HostStatus { validity, removed_servers, ..secrets.into() }.into())
     }
 
     /// Records that a client agent of this datacenter has completed a step of a rotation.
@@ -141,7 +141,7 @@ impl Admissions {
             }
             Sender::Host { .. } | Sender::UnknownKey => HostResponse::UnknownKey,
             Sender::Refused(_) if !is_leader => return Ok(None),
-            // A removed host learns of its removal from its standing.
+            // A removed host learns of its removal from its validity.
             Sender::Refused(error @ SignError::UnknownHost) => HostResponse::Deferred(error.to_string()),
             Sender::Refused(error) => HostResponse::Refused(error.to_string()),
         }))

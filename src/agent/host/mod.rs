@@ -7,4 +7,4 @@ pub(crate) mod listeners;
 pub(crate) mod presence;
 pub mod resolv_conf;
 pub mod resolver;
-pub(crate) mod standing;
+pub(crate) mod validity;

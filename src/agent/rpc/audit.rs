@@ -110,7 +110,7 @@ impl AuditedHandler {
             _ if !self.inner.audit.is_on() => return None,
             // The log has the HTTP request that has caused a change of the keys.
             HostAction::Authorities
-            | HostAction::Standing { .. }
+            | HostAction::Validity { .. }
             | HostAction::Identify { .. }
             | HostAction::DescribeInvitation { .. }
             | HostAction::Keyring(_) => {

@@ -31,7 +31,7 @@ use super::{
     host_setup::init::{at_start, secrets_file},
     output::report,
 };
-use lictor_admission::host::standing::Objection;
+use lictor_admission::host::validity::Objection;
 use lictor_agent::{Activation, Agent, Configured, Resources};
 use lictor_api::http::decode_service;
 use lictor_cluster::node::data_dir::DataDir;

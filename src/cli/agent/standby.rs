@@ -10,7 +10,7 @@ use crate::{
     failure::Failure,
     host_setup::init::{layout::STANDBY_FILE, servers::Servers},
 };
-use lictor_admission::host::standing::{COPY_FILE, RefusedCopy};
+use lictor_admission::host::validity::{COPY_FILE, RefusedCopy};
 use lictor_agent::Activation;
 use lictor_cluster::REPORT_INTERVAL;
 use lictor_config::{Config, Flags, file_states, load};
@@ -47,7 +47,7 @@ pub async fn wait(
                 if Instant::now() >= next_report {
                     let servers =
                         Servers::new(&config, data_dir, copy.servers.clone()).map_err(Failure::new)?;
-                    servers.standing(own, true).await;
+                    servers.validity(own, true).await;
                     next_report = Instant::now() + REPORT_INTERVAL;
                 }
                 describe_copy(&config.node_name, own, &copy, data_dir)

@@ -18,7 +18,7 @@ use crate::{
     },
 };
 use lictor_catalog::{
-    Access, Catalog, Criteria, DnsRoute, DnsTarget, Exclusion, Instance, InstanceHealth, Query, Standing,
+    Access, AnswerRank, Catalog, Criteria, DnsRoute, DnsTarget, Exclusion, Instance, InstanceHealth, Query,
     Text, View, fold,
 };
 
@@ -38,8 +38,8 @@ pub struct Trace {
     pub shares: Vec<ShareNote>,
     /// Whether the policy selects the instances. The response then comes from all findings.
     pub is_by_policy: bool,
-    /// The worst standing of the instances that the policy returns from the current group.
-    worst: Standing,
+    /// The worst rank of the instances that the policy returns from the current group.
+    worst: AnswerRank,
 }
 
 /// The numbers of instances that a policy has counted or added, in words.
@@ -151,7 +151,7 @@ impl Trace {
             target_start: 0,
             shares: Vec::new(),
             is_by_policy: false,
-            worst: Standing::Healthy,
+            worst: AnswerRank::Healthy,
         }
     }
 
@@ -228,7 +228,7 @@ impl Trace {
         finding.may_have_unreadable |= !is_valid;
         let may_be_returned = |instance: &Instance| {
             let verdict = context.judge(instance, criteria);
-            verdict.standing <= self.worst || verdict.is_last_resort()
+            verdict.answer_rank <= self.worst || verdict.is_last_resort()
         };
         for (instance, _) in
             instances.iter().filter(|(instance, exclusion)| exclusion.is_none() && may_be_returned(instance))
@@ -250,7 +250,7 @@ impl Trace {
         }
         for (instance, exclusion) in instances {
             let verdict = context.judge(&instance, criteria);
-            let is_returned = verdict.standing <= self.worst || keeps_failed && verdict.is_last_resort();
+            let is_returned = verdict.answer_rank <= self.worst || keeps_failed && verdict.is_last_resort();
             let result = match exclusion {
                 None if !is_returned => InstanceResult::Unhealthy(verdict),
                 exclusion => {
@@ -347,8 +347,8 @@ impl Trace {
         self.findings.len().saturating_sub(1)
     }
 
-    /// Records the instances of one datacenter or target, of which a policy returns those up to the standing `worst`.
-    pub fn add_group(&mut self, context: &AnswerContext, lookup: &Lookup, worst: Standing) {
+    /// Records the instances of one datacenter or target, of which a policy returns those up to the rank `worst`.
+    pub fn add_group(&mut self, context: &AnswerContext, lookup: &Lookup, worst: AnswerRank) {
         let other = (!context.is_in_own_datacenter()).then(|| context.datacenter.name());
         self.add_name(context.name, lookup, &context.zones.own, other);
         self.worst = worst;

@@ -15,8 +15,8 @@ use crate::{
     select::{Level, area::Area},
 };
 use lictor_catalog::{
-    Chunk, DnsTarget, Exclusion, Health, HealthCounts, Instance, Locality, Service, ServiceEntry,
-    ServiceQuery, Standing, Text, Weights,
+    AnswerRank, Chunk, DnsTarget, Exclusion, Health, HealthCounts, Instance, Locality, Service, ServiceEntry,
+    ServiceQuery, Text, Weights,
 };
 
 /// Which instances a copy has, healthy or not.
@@ -26,8 +26,8 @@ pub enum Selection<'a> {
     /// The instances have the health that they would have without the checks that the query ignores.
     Query(&'a ServiceQuery),
     Area(Area<'a>),
-    /// The instances with this standing, for a value of `only_passing`. They are passing in the copy.
-    Standing(Standing, bool),
+    /// The instances with this rank, for a value of `only_passing`. They are passing in the copy.
+    AnswerRank(AnswerRank, bool),
 }
 
 /// Values for the selections that were used last. Each kind has its own list, because clients choose the conditions of
@@ -58,7 +58,7 @@ enum Key {
     Query(Arc<ServiceQuery>),
     Node(Text),
     Area(Level, Locality),
-    Standing(Standing, bool),
+    AnswerRank(AnswerRank, bool),
 }
 
 /// The size of the selected instances of a service or a chunk.
@@ -153,7 +153,7 @@ impl<'a> Selection<'a> {
     #[inline]
     fn list(self) -> usize {
         match self {
-            Selection::Target(_) | Selection::Standing(..) => 0,
+            Selection::Target(_) | Selection::AnswerRank(..) => 0,
             Selection::Query(_) => 1,
             Selection::Area(Area { level: Level::Node, .. }) => 2,
             Selection::Area(_) => 3,
@@ -166,7 +166,7 @@ impl<'a> Selection<'a> {
             Selection::Query(query) => Key::Query(Arc::new(query.clone())),
             Selection::Area(Area { level: Level::Node, node, .. }) => Key::Node(node.into()),
             Selection::Area(area) => Key::Area(area.level, area.locality.clone()),
-            Selection::Standing(standing, only_passing) => Key::Standing(standing, only_passing),
+            Selection::AnswerRank(answer_rank, only_passing) => Key::AnswerRank(answer_rank, only_passing),
         }
     }
 
@@ -183,9 +183,10 @@ impl<'a> Selection<'a> {
                     && area.locality.region == locality.region
                     && (area.level == Level::Region || area.locality.zone == locality.zone)
             }
-            (Selection::Standing(standing, only_passing), Key::Standing(other, other_only_passing)) => {
-                (standing, only_passing) == (*other, *other_only_passing)
-            }
+            (
+                Selection::AnswerRank(answer_rank, only_passing),
+                Key::AnswerRank(other, other_only_passing),
+            ) => (answer_rank, only_passing) == (*other, *other_only_passing),
             _ => false,
         }
     }
@@ -217,9 +218,9 @@ impl<'a> Selection<'a> {
             Selection::Area(area) => {
                 Box::new(move |instance| area.contains(instance).then(|| instance.clone()))
             }
-            Selection::Standing(standing, only_passing) => Box::new(move |instance| {
+            Selection::AnswerRank(answer_rank, only_passing) => Box::new(move |instance| {
                 let passing = || Arc::new(Instance { health: Health::Passing, ..Instance::clone(instance) });
-                (instance.standing(only_passing) == standing).then(passing)
+                (instance.answer_rank(only_passing) == answer_rank).then(passing)
             }),
         }
     }

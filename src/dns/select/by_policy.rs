@@ -19,7 +19,7 @@ use crate::{
     },
     settings::PartKind,
 };
-use lictor_catalog::{Catalog, DnsPolicy, Standing};
+use lictor_catalog::{AnswerRank, Catalog, DnsPolicy};
 
 const DATACENTER_UNREACHABLE: Ede = Ede { code: 22, text: "no server of a datacenter of this name responds" };
 /// Maximum number of times that a query waits for other datacenters: once for its own instances, and once for its
@@ -209,7 +209,7 @@ fn trace_plans(
         for (group, worst) in plan.groups() {
             match group.context(context) {
                 Some(own) => {
-                    trace.add_group(&own, lookup, if is_used(&plan) { worst } else { Standing::Healthy })
+                    trace.add_group(&own, lookup, if is_used(&plan) { worst } else { AnswerRank::Healthy })
                 }
                 None if matches!(group.place, Place::Part(_)) => trace.add_part(start),
                 None => {}

@@ -17,7 +17,7 @@ use crate::{
     respond::{AnswerContext, Lookup},
     settings::PartKind,
 };
-use lictor_catalog::{DnsPolicy, DnsTarget, Standing};
+use lictor_catalog::{AnswerRank, DnsPolicy, DnsTarget};
 use lictor_io::clock;
 
 pub struct Collector<'a> {
@@ -56,7 +56,7 @@ impl<'a> Collector<'a> {
         let mut own: Vec<Group> = own.into_iter().collect::<Option<_>>()?;
         let outdated = Vec::from_iter(own.iter_mut().skip(1).filter_map(Group::take_outdated));
         let mut plan =
-            Plan { split, own, failover: Vec::new(), supply: Supply::Enough, worst: Standing::Healthy };
+            Plan { split, own, failover: Vec::new(), supply: Supply::Enough, worst: AnswerRank::Healthy };
         plan.supply = self.supply(&plan);
         if plan.supply == Supply::Enough {
             return Some(plan);
@@ -74,10 +74,10 @@ impl<'a> Collector<'a> {
         }
         if has_failing {
             let lacks_more =
-                plan.healthy() + plan.count(Standing::Failing) < self.policy.healthy_min(plan.total());
+                plan.healthy() + plan.count(AnswerRank::Failing) < self.policy.healthy_min(plan.total());
             // A former replica never answers with a failed host.
             let has_failed_hosts = lacks_more && !self.context.is_former;
-            plan.worst = if has_failed_hosts { Standing::OnFailedHost } else { Standing::Failing };
+            plan.worst = if has_failed_hosts { AnswerRank::OnFailedHost } else { AnswerRank::Failing };
         }
         // They may all be dead, so they replace no other instance.
         plan.failover.extend(outdated);
@@ -118,7 +118,7 @@ impl<'a> Collector<'a> {
                 let [healthy, failing, on_failed_hosts] = part.counts;
                 Some([healthy, failing, on_failed_hosts, part.shut_down].map(|count| count as usize))
             }
-            _ => group.context(self.context).map(|context| context.count_standings(self.lookup)),
+            _ => group.context(self.context).map(|context| context.count_ranks(self.lookup)),
         };
         group.counts = counts.unwrap_or_default();
         Some(group)

@@ -12,9 +12,9 @@ pub(crate) mod part;
 pub(crate) mod plan;
 pub(crate) mod planner;
 pub(crate) mod prefer;
+pub(crate) mod ranks;
 pub(crate) mod recording;
 pub(crate) mod rules;
-pub(crate) mod standings;
 
 pub use area::Level;
 pub use datacenters::Datacenters;

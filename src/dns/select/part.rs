@@ -7,16 +7,16 @@ use crate::{
     protocol::{Answer, Item, UnresolvedHost},
     settings::PartKind,
 };
-use lictor_catalog::{DnsTarget, Standing};
+use lictor_catalog::{AnswerRank, DnsTarget};
 
-/// The standings of the instances that a response may contain, in the order in which they are added.
-pub const STANDINGS: [Standing; 3] = [Standing::Healthy, Standing::Failing, Standing::OnFailedHost];
+/// The ranks of the instances that a response may contain, in the order in which they are added.
+pub const RANKS: [AnswerRank; 3] = [AnswerRank::Healthy, AnswerRank::Failing, AnswerRank::OnFailedHost];
 
 /// What a server sends to an agent that has no usable replica of its datacenter.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Part {
-    /// Number of the instances with each of the [`STANDINGS`].
+    /// Number of the instances with each of the [`RANKS`].
     pub counts: [u32; 3],
     /// Number of the instances on hosts that have shut down.
     pub shut_down: u32,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{
     datacenters::Datacenter,
     margin::{HOLD_TIME, Supply, TOO_FEW_TTL_SECS},
-    part::{Part, STANDINGS, merge},
+    part::{Part, RANKS, merge},
     rules::Source,
 };
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
         request::{STALE, mark_stale},
     },
 };
-use lictor_catalog::{Catalog, DnsPolicy, Standing};
+use lictor_catalog::{AnswerRank, Catalog, DnsPolicy};
 
 /// The instances for a name without traffic rules, or for one split.
 pub struct Plan<'a> {
@@ -27,15 +27,15 @@ pub struct Plan<'a> {
     pub failover: Vec<Group<'a>>,
     /// The supply of healthy instances in `own`.
     pub supply: Supply,
-    /// The worst standing of the instances in `own` that responses contain.
-    pub worst: Standing,
+    /// The worst rank of the instances in `own` that responses contain.
+    pub worst: AnswerRank,
 }
 
 /// The instances of one target in one datacenter.
 pub struct Group<'a> {
     pub source: Source<'a>,
     pub place: Place<'a>,
-    /// Number of the instances with each of the [`STANDINGS`], and then of those that have shut down.
+    /// Number of the instances with each of the [`RANKS`], and then of those that have shut down.
     pub counts: [usize; 4],
     /// Whether the data of another datacenter may be outdated.
     pub is_stale: bool,
@@ -56,9 +56,9 @@ const STALE_AND_TOO_FEW: Ede =
     Ede { text: "the catalog may lack recent changes, and too few instances are healthy", ..STALE };
 
 impl<'a> Plan<'a> {
-    /// Returns the number of the name's own instances with this standing.
-    pub fn count(&self, standing: Standing) -> usize {
-        self.own.iter().map(|group| group.counts[standing as usize]).sum()
+    /// Returns the number of the name's own instances with this rank.
+    pub fn count(&self, answer_rank: AnswerRank) -> usize {
+        self.own.iter().map(|group| group.counts[answer_rank as usize]).sum()
     }
 
     /// Returns the number of the name's own instances that are not in maintenance.
@@ -85,25 +85,26 @@ impl<'a> Plan<'a> {
         self.own.iter().skip(1).any(|group| matches!(group.place, Place::Unreachable))
     }
 
-    /// Returns all groups, each with the worst standing of its instances in responses.
-    pub fn groups(&self) -> impl Iterator<Item = (&Group<'a>, Standing)> {
+    /// Returns all groups, each with the worst rank of its instances in responses.
+    pub fn groups(&self) -> impl Iterator<Item = (&Group<'a>, AnswerRank)> {
         let own = self.own.iter().map(|group| (group, self.worst));
-        own.chain(self.failover.iter().map(|group| (group, Standing::Healthy)))
+        own.chain(self.failover.iter().map(|group| (group, AnswerRank::Healthy)))
     }
 
-    /// Returns each group with each standing of which responses contain an instance.
-    fn returned(&self) -> impl Iterator<Item = (&Group<'a>, Standing)> {
+    /// Returns each group with each rank of which responses contain an instance.
+    fn returned(&self) -> impl Iterator<Item = (&Group<'a>, AnswerRank)> {
         self.groups().flat_map(|(group, worst)| {
-            let is_returned =
-                move |standing: &Standing| *standing <= worst && group.counts[*standing as usize] > 0;
-            STANDINGS.into_iter().filter(is_returned).map(move |standing| (group, standing))
+            let is_returned = move |answer_rank: &AnswerRank| {
+                *answer_rank <= worst && group.counts[*answer_rank as usize] > 0
+            };
+            RANKS.into_iter().filter(is_returned).map(move |answer_rank| (group, answer_rank))
         })
     }
 
     /// Describes the share of healthy instances, and what follows from it. `None` if the policy names no share.
     pub fn describe_share(&self, policy: &DnsPolicy) -> Option<String> {
         let (healthy, total, percent) =
-            (self.count(Standing::Healthy), self.total(), policy.healthy_percent_min);
+            (self.count(AnswerRank::Healthy), self.total(), policy.healthy_percent_min);
         let needed = policy.healthy_min(total);
         let counts = format!("{healthy} of {total}, and lictor-min-healthy = {percent}% needs {needed}");
         let state = match self.supply {
@@ -114,11 +115,11 @@ impl<'a> Plan<'a> {
                 format!("too few instances were healthy in the last {} s: now", HOLD_TIME.as_secs())
             }
         };
-        let of = |standing| if standing <= self.worst { self.count(standing) } else { 0 };
+        let of = |answer_rank| if answer_rank <= self.worst { self.count(answer_rank) } else { 0 };
         let added = [
             (self.healthy() - healthy, "of the failover"),
-            (of(Standing::Failing), "failing"),
-            (of(Standing::OnFailedHost), "on failed hosts"),
+            (of(AnswerRank::Failing), "failing"),
+            (of(AnswerRank::OnFailedHost), "on failed hosts"),
         ];
         let added =
             added.iter().filter(|(count, _)| *count > 0).map(|(count, kind)| format!("{count} {kind}"));
@@ -181,12 +182,12 @@ impl Drawing<'_> {
     pub fn answer(&self, plans: &[Plan], random: &mut fastrand::Rng) -> Answer {
         let (mut answers, mut is_stale) =
             (Vec::new(), self.is_stale || plans.iter().any(Plan::lacks_datacenter));
-        for (group, standing) in plans.iter().flat_map(Plan::returned) {
+        for (group, answer_rank) in plans.iter().flat_map(Plan::returned) {
             let answer = match (&group.place, group.context(self.context)) {
-                (Place::Part(part), _) => part.answers[standing as usize].clone(),
+                (Place::Part(part), _) => part.answers[answer_rank as usize].clone(),
                 (_, None) => continue,
                 (_, Some(context)) => {
-                    let mut answer = context.draw_standing(self.lookup, standing, self.instances_max, random);
+                    let mut answer = context.draw_rank(self.lookup, answer_rank, self.instances_max, random);
                     if self.resolves_hosts {
                         context.resolve_own_hosts(&mut answer, random);
                     }
@@ -194,7 +195,7 @@ impl Drawing<'_> {
                 }
             };
             is_stale |= group.is_stale;
-            answers.push((group.counts[standing as usize], answer));
+            answers.push((group.counts[answer_rank as usize], answer));
         }
         let mut answer = merge(answers, self.instances_max + 1, random);
         if answer.items.is_empty() {

@@ -23,7 +23,7 @@ use crate::{
     settings::{ServiceTtl, Settings},
 };
 use lictor_catalog::{
-    Catalog, DnsPolicy, DnsTarget, Health, Instance, Node, ReadFilter, ReadRules, ServiceEntry, Standing,
+    AnswerRank, Catalog, DnsPolicy, DnsTarget, Health, Instance, Node, ReadFilter, ReadRules, ServiceEntry,
     Text, ZoneSettings, ZoneVersion, fold,
 };
 
@@ -75,7 +75,7 @@ pub struct ServiceSource {
 /// An instance with its addresses.
 struct Endpoint<'a> {
     instance: &'a Instance,
-    standing: Standing,
+    answer_rank: AnswerRank,
     found: Addresses,
     /// The targets of its SRV records.
     targets: [Option<SrvTarget>; 2],
@@ -170,7 +170,9 @@ impl Layout {
     pub fn apex(&self, catalog: &Catalog) -> Part {
         let (mut part, settings) = (Part::default(), &self.settings);
         let servers =
-            self.endpoints(catalog.service("consul").map(|it| &**it), (false, Standing::Healthy), &|_| true);
+            self.endpoints(catalog.service("consul").map(|it| &**it), (false, AnswerRank::Healthy), &|_| {
+                true
+            });
         let nodes = servers.iter().map(|it| &*it.instance.node).take(settings.records_max as usize);
         let common_name = Text::from(format!("ns.{}", self.domain));
         let (mut targets, mut ttl_secs) = (settings.name_servers.clone(), NAME_SERVER_TTL_SECS);
@@ -221,7 +223,7 @@ impl Layout {
         }
         let ttl_secs = whole_secs(self.service_ttl.for_service(name));
         let policy = source.policy.as_deref().filter(|_| self.settings.format > FORMAT_WITHOUT_FAILING);
-        let worst = if policy.is_some() { Standing::ShutDown } else { Standing::Healthy };
+        let worst = if policy.is_some() { AnswerRank::ShutDown } else { AnswerRank::Healthy };
         let mut add = |tag: &str, endpoints: &[&Endpoint], is_local: bool| {
             let labels = match tag {
                 "" => vec![(format!("{name}.service"), true), (format!("_{name}._tcp.service"), false)],
@@ -289,21 +291,21 @@ impl Layout {
         suffixes.filter_map(|suffix| join(labels, suffix)).collect()
     }
 
-    /// Returns the instances up to the standing `worst` that the token may read, in the order in which they fill a set.
+    /// Returns the instances up to the rank `worst` that the token may read, in the order in which they fill a set.
     fn endpoints<'a>(
         &self,
         entry: Option<&'a ServiceEntry>,
-        (only_passing, worst): (bool, Standing),
+        (only_passing, worst): (bool, AnswerRank),
         is_member: &dyn Fn(&Instance) -> bool,
     ) -> Vec<Endpoint<'a>> {
-        let standing = |it: &Instance| it.standing(only_passing || self.settings.only_passing);
+        let answer_rank = |it: &Instance| it.answer_rank(only_passing || self.settings.only_passing);
         let is_readable =
             |it: &Instance| self.filter.has_node(&it.node.name) && self.filter.has_service(&it.service.name);
         let instances = entry.into_iter().flat_map(ServiceEntry::instances).map(|it| &**it);
         let mut selected: Vec<&Instance> =
-            instances.filter(|it| standing(it) <= worst && is_readable(it) && is_member(it)).collect();
+            instances.filter(|it| answer_rank(it) <= worst && is_readable(it) && is_member(it)).collect();
         selected.sort_by_cached_key(|instance| rank(instance));
-        selected.into_iter().map(|instance| Endpoint::new(instance, standing(instance), &[])).collect()
+        selected.into_iter().map(|instance| Endpoint::new(instance, answer_rank(instance), &[])).collect()
     }
 
     /// Returns the data of the records of one name. Adds the addresses whose names its SRV records use to `used`.
@@ -320,9 +322,10 @@ impl Layout {
         for &endpoint in endpoints {
             // An instance whose address is this name has the addresses of its node.
             let is_loop = endpoint.found.host.as_ref().is_some_and(|host| host.eq_ignore_ascii_case(&wire));
-            let on_node = is_loop.then(|| Endpoint::new(endpoint.instance, endpoint.standing, &wire));
-            let Endpoint { instance, standing, found, targets: own } = on_node.as_ref().unwrap_or(endpoint);
-            let health = if *standing == Standing::Healthy { instance.health } else { Health::Passing };
+            let on_node = is_loop.then(|| Endpoint::new(endpoint.instance, endpoint.answer_rank, &wire));
+            let Endpoint { instance, answer_rank, found, targets: own } =
+                on_node.as_ref().unwrap_or(endpoint);
+            let health = if *answer_rank == AnswerRank::Healthy { instance.health } else { Health::Passing };
             for ip in ips(found).filter(|_| has_addresses) {
                 let set = &mut families[usize::from(ip.is_ipv6())];
                 if set.len() < records_max {
@@ -385,12 +388,12 @@ impl Part {
 }
 
 impl<'a> Endpoint<'a> {
-    fn new(instance: &'a Instance, standing: Standing, owner: &[u8]) -> Endpoint<'a> {
+    fn new(instance: &'a Instance, answer_rank: AnswerRank, owner: &[u8]) -> Endpoint<'a> {
         let first = address::srv_target(instance, owner, Lan);
         let second = first.as_ref().and_then(|first| address::second_target(instance, first, owner, Lan));
         Endpoint {
             instance,
-            standing,
+            answer_rank,
             found: address::of_instance(instance, owner, Lan),
             targets: [first, second],
         }
@@ -401,11 +404,14 @@ impl<'a> Endpoint<'a> {
 /// because all servers must compute the same records from a catalog.
 fn keep_needed(policy: &DnsPolicy, endpoints: &mut Vec<&Endpoint>) -> bool {
     let needed = policy.healthy_min(endpoints.len());
-    let is_enough = |worst: &Standing| endpoints.iter().filter(|it| it.standing <= *worst).count() >= needed;
-    let worst =
-        [Standing::Healthy, Standing::Failing].into_iter().find(is_enough).unwrap_or(Standing::OnFailedHost);
-    endpoints.retain(|endpoint| endpoint.standing <= worst);
-    worst != Standing::Healthy
+    let is_enough =
+        |worst: &AnswerRank| endpoints.iter().filter(|it| it.answer_rank <= *worst).count() >= needed;
+    let worst = [AnswerRank::Healthy, AnswerRank::Failing]
+        .into_iter()
+        .find(is_enough)
+        .unwrap_or(AnswerRank::OnFailedHost);
+    endpoints.retain(|endpoint| endpoint.answer_rank <= worst);
+    worst != AnswerRank::Healthy
 }
 
 /// Returns a fixed hash of the node name and the ID of an instance: FNV-1a, mixed with a multiplication.

@@ -24,7 +24,8 @@ use crate::{
 };
 use lictor_catalog::{HOSTS_POLICY, Rotation, RotationStep, Secret};
 use lictor_rpc::{
-    HostAction, HostResponse, HostSecrets, HostStatus, NoSecrets, SecretsRequest, SecretsResponse, Standing,
+    HostAction, HostResponse, HostSecrets, HostStatus, HostValidity, NoSecrets, SecretsRequest,
+    SecretsResponse,
 };
 
 scenarios![
@@ -37,9 +38,9 @@ scenarios![
     secondary_server_waits_until_its_catalog_has_its_new_token,
     outdated_secrets_do_not_repeat_a_rotation_in_a_secondary_datacenter,
     host_rejoins_after_a_conflict_has_stopped_its_gossip,
-    host_asks_for_its_standing_only_until_it_is_removed,
-    server_without_a_leader_asks_for_its_standing_although_gossip_works,
-    rejected_host_asks_for_its_standing_before_gossip_notices,
+    host_asks_for_its_validity_only_until_it_is_removed,
+    server_without_a_leader_asks_for_its_validity_although_gossip_works,
+    rejected_host_asks_for_its_validity_before_gossip_notices,
     host_requests_the_removed_servers_rarely_and_believes_only_a_member,
     unavailable_list_does_not_delay_the_next_removal,
     server_cannot_hide_its_removal_by_listing_the_other_one,
@@ -64,7 +65,7 @@ struct ScriptedServer {
 #[derive(Clone, Default)]
 struct Offer {
     secrets: Option<HostSecrets>,
-    standing: Option<Standing>,
+    validity: Option<HostValidity>,
     removed_servers: Option<BTreeSet<Uuid>>,
     delay_secs: u64,
 }
@@ -78,7 +79,7 @@ impl ScriptedServer {
             if !matches!(action, HostAction::Secrets(_)) {
                 return Ok(HostResponse::Deferred("try again".into()));
             }
-            let Offer { secrets, standing, removed_servers, delay_secs } = shared.lock().unwrap().clone();
+            let Offer { secrets, validity, removed_servers, delay_secs } = shared.lock().unwrap().clone();
             sleep(delay_secs);
             let response = secrets.map(|secrets| SecretsResponse {
                 secrets,
@@ -86,7 +87,7 @@ impl ScriptedServer {
                 ..SecretsResponse::default()
             });
             let secrets = response.ok_or(NoSecrets::Unavailable("No cluster leader".into()));
-            Ok(HostResponse::Status(HostStatus { secrets, standing, removed_servers }.into()))
+            Ok(HostResponse::Status(HostStatus { secrets, validity, removed_servers }.into()))
         });
         ScriptedServer { server, offer }
     }
@@ -121,8 +122,8 @@ impl Offer {
         Offer::of(HostSecrets { number, ..saved_secrets(host) })
     }
 
-    fn standing(standing: Standing) -> Offer {
-        Offer { standing: Some(standing), ..Offer::default() }
+    fn validity(validity: HostValidity) -> Offer {
+        Offer { validity: Some(validity), ..Offer::default() }
     }
 
     fn removal_of(accessor: Uuid) -> Offer {
@@ -380,29 +381,29 @@ fn host_rejoins_after_a_conflict_has_stopped_its_gossip() {
     assert!(members.contains("fir"), "{members}{}", fir.log());
 }
 
-fn host_asks_for_its_standing_only_until_it_is_removed() {
+fn host_asks_for_its_validity_only_until_it_is_removed() {
     let (mut oak, mut ash) = server_and_host("ash", &[]);
-    let server = ScriptedServer::replace(&mut oak, Offer::standing(Standing::Good));
+    let server = ScriptedServer::replace(&mut oak, Offer::validity(HostValidity::Good));
     ash.restart();
     sleep(10);
     // Only the first request after a start has no inquiry, because the host could not join the pool before.
     assert_eq!(server.count(|request| request.inquiry.is_none()), 1);
 
     let before = server.count(|request| request.inquiry.is_some());
-    server.set(Offer::standing(Standing::Removed));
+    server.set(Offer::validity(HostValidity::Removed));
     sleep(30);
     assert_eq!(server.count(|request| request.inquiry.is_some()), before + 1);
 }
 
-fn server_without_a_leader_asks_for_its_standing_although_gossip_works() {
+fn server_without_a_leader_asks_for_its_validity_although_gossip_works() {
     let (mut oak, elm) = server_and_host("elm", &["-server"]);
     let _ash = Site::joined("ash", &[&oak.invite(&[])]);
-    ScriptedServer::replace(&mut oak, Offer::standing(Standing::Removed));
+    ScriptedServer::replace(&mut oak, Offer::validity(HostValidity::Removed));
     sleep(20);
     assert!(elm.log().contains("this host was removed"), "{}", elm.log());
 }
 
-fn rejected_host_asks_for_its_standing_before_gossip_notices() {
+fn rejected_host_asks_for_its_validity_before_gossip_notices() {
     let (oak, mut ash) = server_and_host("ash", &[]);
     slow_down_probes(&mut ash);
     links().blocked_ports.insert((ash.address.into(), 8301));

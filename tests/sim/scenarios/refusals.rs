@@ -22,7 +22,9 @@ use crate::{
 use lictor_admission::InvitationLine;
 use lictor_catalog::{HostAgent, RotationStep, Secret};
 use lictor_io::net::tls::host_key_id;
-use lictor_rpc::{HostAction, HostResponse, HttpsRequest, Joined, KeyringChange, SecretsRequest, Standing};
+use lictor_rpc::{
+    HostAction, HostResponse, HostValidity, HttpsRequest, Joined, KeyringChange, SecretsRequest,
+};
 
 scenarios![
     simultaneous_removals_keep_a_quorum,
@@ -302,19 +304,19 @@ fn copy_is_reported_only_if_both_agents_run() {
     let node_id: Uuid = fs::read_to_string(ash.folder.join("data/node-id")).unwrap().trim().parse().unwrap();
     let standing_at = |address: Ipv4Addr| {
         let action =
-            HostAction::Standing { token: token.clone(), node_id, address: address.into(), is_copy: false };
-        let HostResponse::Standing(standing) = ask(oak.address, action).unwrap() else {
+            HostAction::Validity { token: token.clone(), node_id, address: address.into(), is_copy: false };
+        let HostResponse::Validity(validity) = ask(oak.address, action).unwrap() else {
             panic!("the host is not known")
         };
-        standing
+        validity
     };
-    assert_eq!(standing_at(Ipv4Addr::UNSPECIFIED), Standing::Copy { original: ash.address.into() });
+    assert_eq!(standing_at(Ipv4Addr::UNSPECIFIED), HostValidity::Copy { original: ash.address.into() });
     sleep(5);
     let status = oak.run(&["status"]).text();
     assert!(!status.contains("runs on a copy"), "{status}");
 
     drop(ash);
-    assert_eq!(standing_at(fresh_address()), Standing::Good);
+    assert_eq!(standing_at(fresh_address()), HostValidity::Good);
 }
 
 fn servers_that_were_secured_by_hand_store_no_keys() {

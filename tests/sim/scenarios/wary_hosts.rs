@@ -22,7 +22,7 @@ use crate::{
 };
 use lictor_admission::InvitationLine;
 use lictor_catalog::msgpack;
-use lictor_rpc::{HostAction, HostResponse, HostStatus, NoSecrets, Standing};
+use lictor_rpc::{HostAction, HostResponse, HostStatus, HostValidity, NoSecrets};
 
 scenarios![
     member_names_the_servers_only_to_a_host_that_proves_its_key,
@@ -186,13 +186,13 @@ fn late_objection_of_one_server_counts() {
     let mut ash = Site::joined("ash", &[&oak.invite(&[])]);
     oak.agent = None;
     ash.agent = None;
-    let addresses = [(Standing::Good, 0), (Standing::Removed, 1)].map(|(standing, delay_secs)| {
+    let addresses = [(HostValidity::Good, 0), (HostValidity::Removed, 1)].map(|(validity, delay_secs)| {
         let server = FalseServer::start(fresh_address(), &oak, move |_| {
             sleep(delay_secs);
             let secrets =
                 Err(NoSecrets::Unavailable("the servers do not know the token of this host".into()));
             Ok(HostResponse::Status(
-                HostStatus { secrets, standing: Some(standing), removed_servers: None }.into(),
+                HostStatus { secrets, validity: Some(validity), removed_servers: None }.into(),
             ))
         });
         SocketAddr::from((server.address, 8300))

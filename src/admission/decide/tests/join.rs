@@ -11,7 +11,7 @@ use crate::decide::join::{
 };
 use lictor_catalog::{Catalog, HostRole, RESTORED_SERF_HEALTH, Refusal, Secret, Text};
 use lictor_gossip::{Member, Members, Status};
-use lictor_rpc::{HostOrigin, HostResponse, Standing};
+use lictor_rpc::{HostOrigin, HostResponse, HostValidity};
 
 /// Returns a host that has sent its request to a server of `datacenter`.
 fn candidate(invitation: &str, node: &str, secret: Secret, datacenter: &str) -> Candidate {
@@ -213,6 +213,6 @@ fn invitation_is_described_only_to_a_current_host() {
     let catalog = hosts();
     let describe = |token| describe_invitation(&catalog, &secret(token), id("server dc2"));
     assert!(matches!(describe("ash"), HostResponse::Invitation { role: HostRole::Server, .. }));
-    assert!(matches!(describe("elm"), HostResponse::Standing(Standing::Removed)));
+    assert!(matches!(describe("elm"), HostResponse::Validity(HostValidity::Removed)));
     assert!(matches!(describe("unknown"), HostResponse::Refused(_)));
 }

@@ -11,7 +11,7 @@ mod rotation;
 mod secrets;
 mod services;
 mod sign;
-mod standing;
+mod validity;
 
 use uuid::Uuid;
 

@@ -52,7 +52,7 @@ fn answer(line: &str) -> Answer {
         is_from_leader: has(line, "leader"),
         ..SecretsResponse::default()
     };
-    Answer { server, status: HostStatus { secrets: Ok(offer), standing: None, removed_servers: None } }
+    Answer { server, status: HostStatus { secrets: Ok(offer), validity: None, removed_servers: None } }
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn host_believes_the_servers_that_the_cases_name() {
         let answers = Vec::from_iter(servers.iter().map(|line| answer(line)));
         for (line, answer) in servers.iter().zip(&answers) {
             let claim = match line.split(' ').nth(1) {
-                Some("standing") => Claim::Standing,
+                Some("validity") => Claim::Validity,
                 Some("removals") => Claim::RemovedServers,
                 _ => Claim::Secrets(&answers),
             };

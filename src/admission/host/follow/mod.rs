@@ -243,7 +243,7 @@ impl Follower {
             .filter(|_| request.inquiry.is_some())
             .for_each(|request| self.leave_pending(request));
         self.adopt_removed_servers(&former, &answers).await;
-        self.adopt_standing(&answers);
+        self.adopt_validity(&answers);
         answers
     }
 

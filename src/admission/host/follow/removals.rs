@@ -14,15 +14,15 @@ use crate::{
     decide::remove::{REMOVED_TAG, digest},
     host::{
         belief::{Answer, Claim, believe},
-        standing::{Objection, RefusedCopy},
         stored::Stored,
+        validity::{Objection, RefusedCopy},
     },
 };
 use lictor_catalog::Text;
 use lictor_cluster::{Identity, now};
 use lictor_gossip::{EndReason, Kind};
 use lictor_io::{pace::PATIENT_RETRIES, task::SpawnBoxed};
-use lictor_rpc::{Inquiry, SecretsRequest, Standing};
+use lictor_rpc::{HostValidity, Inquiry, SecretsRequest};
 
 /// The digests with which servers announce their lists of removed servers.
 #[derive(Default)]
@@ -58,10 +58,10 @@ impl Follower {
     pub(super) async fn follow_removals(&mut self) {
         while let Some(Ok((former, mut answer))) = self.pending.try_join_next() {
             // Ignore a late `Good`, because a name conflict may have ended gossip since the server sent it.
-            answer.status.standing.take_if(|standing| *standing == Standing::Good);
+            answer.status.validity.take_if(|validity| *validity == HostValidity::Good);
             let answers = [answer];
             self.adopt_removed_servers(&former, &answers).await;
-            self.adopt_standing(&answers);
+            self.adopt_validity(&answers);
         }
         self.request_removed_servers();
     }
@@ -129,25 +129,25 @@ impl Follower {
     }
 
     /// Publishes an objection. That of one server is enough, because the others may not know its reason yet.
-    pub(super) fn adopt_standing(&self, answers: &[Answer]) {
+    pub(super) fn adopt_validity(&self, answers: &[Answer]) {
         let keeper = &self.fetcher.keeper;
         let believed =
-            answers.iter().filter(|answer| believe(&keeper.stored(), answer, Claim::Standing).is_ok());
-        let standing = believed
-            .filter_map(|answer| answer.status.standing)
-            .min_by_key(|standing| *standing == Standing::Good);
+            answers.iter().filter(|answer| believe(&keeper.stored(), answer, Claim::Validity).is_ok());
+        let validity = believed
+            .filter_map(|answer| answer.status.validity)
+            .min_by_key(|validity| *validity == HostValidity::Good);
         let has_conflict =
             matches!(*self.fetcher.context.pool.ended().borrow(), Some(EndReason::Conflict(_)));
-        let objection = match standing {
-            Some(Standing::Removed) => {
+        let objection = match validity {
+            Some(HostValidity::Removed) => {
                 keeper.removed.cancel();
                 Objection::Removed
             }
-            Some(Standing::Copy { original }) => {
+            Some(HostValidity::Copy { original }) => {
                 Objection::Copy(RefusedCopy { original, servers: self.fetcher.own_servers() })
             }
-            Some(Standing::Good) if has_conflict => Objection::LostGossip,
-            Some(Standing::Good) | None => return,
+            Some(HostValidity::Good) if has_conflict => Objection::LostGossip,
+            Some(HostValidity::Good) | None => return,
         };
         let _first_one_counts = keeper.objection.set(objection);
     }

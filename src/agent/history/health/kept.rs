@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use lictor_api::http::{InstanceHistory, Outage, Period, Time};
-use lictor_catalog::{ChangeCause, HOST_SHUTDOWN, Level, Standing, config_entry::DnsPolicy};
+use lictor_catalog::{AnswerRank, ChangeCause, HOST_SHUTDOWN, Level, config_entry::DnsPolicy};
 
 /// The healthy share below which a service returns failing instances, by the time until which it held. 0 means never.
 pub type Shares = BTreeMap<Time, u8>;
@@ -18,22 +18,22 @@ pub fn mark(instances: &mut [InstanceHistory], shown: usize, shares: &Shares, st
         let outages = instance.outages.iter().flat_map(|outage| [Some(outage.from), outage.until]);
         let periods = instance.registered.iter().flat_map(|period| [period.from, period.until]);
         for time in outages.chain(periods).flatten().filter(|time| *time > start).chain([start]) {
-            changes.entry(time).or_default().push((at, standing_at(instance, time)));
+            changes.entry(time).or_default().push((at, rank_at(instance, time)));
         }
     }
 
-    let mut standings = vec![Standing::Withdrawn; instances.len()];
+    let mut ranks = vec![AnswerRank::Withdrawn; instances.len()];
     let mut counts = [0, 0, 0, 0, instances.len()];
     for (time, changed) in changes {
         let Some((_, percent)) = shares.range(time..).find(|(until, _)| **until > time) else { break };
-        for (at, standing) in changed {
-            counts[standings[at] as usize] -= 1;
-            counts[standing as usize] += 1;
-            standings[at] = standing;
+        for (at, answer_rank) in changed {
+            counts[ranks[at] as usize] -= 1;
+            counts[answer_rank as usize] += 1;
+            ranks[at] = answer_rank;
         }
         let worst = worst_returned(counts, *percent);
-        for (instance, standing) in instances.iter_mut().zip(&standings).take(shown) {
-            let is_kept = (Standing::Failing..=worst).contains(standing);
+        for (instance, answer_rank) in instances.iter_mut().zip(&ranks).take(shown) {
+            let is_kept = (AnswerRank::Failing..=worst).contains(answer_rank);
             match instance.kept.last_mut().filter(|period| period.until.is_none()) {
                 Some(period) if !is_kept => period.until = Some(time),
                 None if is_kept => instance.kept.push(Period { from: Some(time), until: None }),
@@ -43,30 +43,30 @@ pub fn mark(instances: &mut [InstanceHistory], shown: usize, shares: &Shares, st
     }
 }
 
-fn worst_returned([healthy, failing, on_failed_host, shut_down, _]: [usize; 5], percent: u8) -> Standing {
+fn worst_returned([healthy, failing, on_failed_host, shut_down, _]: [usize; 5], percent: u8) -> AnswerRank {
     let policy = DnsPolicy { healthy_percent_min: percent, ..DnsPolicy::default() };
     let needed = policy.healthy_min(healthy + failing + on_failed_host + shut_down);
     if percent == 0 || healthy >= needed {
-        Standing::Healthy
+        AnswerRank::Healthy
     } else if healthy + failing >= needed {
-        Standing::Failing
+        AnswerRank::Failing
     } else {
-        Standing::OnFailedHost
+        AnswerRank::OnFailedHost
     }
 }
 
-fn standing_at(instance: &InstanceHistory, time: Time) -> Standing {
+fn rank_at(instance: &InstanceHistory, time: Time) -> AnswerRank {
     let has_time = |from, until: Option<Time>| from <= Some(time) && until.is_none_or(|until| time < until);
     if !instance.registered.iter().any(|period| has_time(period.from, period.until)) {
-        return Standing::Withdrawn;
+        return AnswerRank::Withdrawn;
     }
-    let standing = |outage: &Outage| match outage.cause {
-        _ if outage.status != Level::Critical => Standing::Healthy,
-        _ if *outage.check == *HOST_SHUTDOWN => Standing::ShutDown,
-        ChangeCause::Maintenance => Standing::Withdrawn,
-        ChangeCause::Host => Standing::OnFailedHost,
-        _ => Standing::Failing,
+    let answer_rank = |outage: &Outage| match outage.cause {
+        _ if outage.status != Level::Critical => AnswerRank::Healthy,
+        _ if *outage.check == *HOST_SHUTDOWN => AnswerRank::ShutDown,
+        ChangeCause::Maintenance => AnswerRank::Withdrawn,
+        ChangeCause::Host => AnswerRank::OnFailedHost,
+        _ => AnswerRank::Failing,
     };
     let outages = instance.outages.iter().filter(|outage| has_time(Some(outage.from), outage.until));
-    outages.map(standing).max().unwrap_or_default()
+    outages.map(answer_rank).max().unwrap_or_default()
 }

@@ -14,7 +14,7 @@ use crate::{
 use lictor_admission::InvitationLine;
 use lictor_catalog::{HostRole, Invitation};
 use lictor_config::{Config, Flags, load};
-use lictor_rpc::{HostResponse, Standing};
+use lictor_rpc::{HostResponse, HostValidity};
 
 /// Why an invitation does not fit a host that is set up.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub async fn check_invitation(
         Some(HostResponse::Invitation { role, datacenter }) => {
             describe(role != HostRole::Client, &datacenter)
         }
-        Some(HostResponse::Standing(Standing::Removed)) => return Err(Mismatch::Removed),
+        Some(HostResponse::Validity(HostValidity::Removed)) => return Err(Mismatch::Removed),
         _ => {
             let contacted = line.server_name.split('.').nth(1).unwrap_or_default();
             // The first server of another datacenter contacts the one that was primary at the time of the invitation.

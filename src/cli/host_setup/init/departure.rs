@@ -24,7 +24,7 @@ use lictor_io::{
     net::{has_address, own_addresses},
     pace::{QUICK, wait_until},
 };
-use lictor_rpc::{Standing, responds};
+use lictor_rpc::{HostValidity, responds};
 
 /// What a reset does in the datacenter.
 pub enum Departure {
@@ -88,16 +88,16 @@ pub async fn plan_departure(layout: &Layout, config: &Config, is_forced: bool) -
     // While no agent runs here, any that responds under this name is another one.
     let own =
         members.iter().flatten().find(is_own).and_then(|own| own.address("0").parse::<SocketAddr>().ok());
-    let standing = servers.standing(own.map_or(Ipv4Addr::UNSPECIFIED.into(), |own| own.ip()), false).await;
+    let validity = servers.validity(own.map_or(Ipv4Addr::UNSPECIFIED.into(), |own| own.ip()), false).await;
     // The other agent is the own one if this command cannot reach its API.
     // A successful bind would prove nothing, because `ip_nonlocal_bind` allows every address.
     let is_here = |ip: IpAddr| {
         ip.is_loopback() && has_address(ip) || own_addresses().iter().any(|address| address.ip == ip)
     };
-    if matches!(standing, Some(Standing::Copy { original }) if !is_here(original)) {
+    if matches!(validity, Some(HostValidity::Copy { original }) if !is_here(original)) {
         return Ok(is_copy());
     }
-    let needs_removal = config.server && !is_forced && standing != Some(Standing::Removed);
+    let needs_removal = config.server && !is_forced && validity != Some(HostValidity::Removed);
     if needs_removal {
         check_server(&client, config, &servers).await.map_err(refusal)?;
     }

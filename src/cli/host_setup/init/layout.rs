@@ -10,7 +10,7 @@ use std::{
 use nix::libc;
 use serde::{Deserialize, Serialize};
 
-use lictor_admission::host::{SECRETS_FILE, Stored, standing::RefusedCopy};
+use lictor_admission::host::{SECRETS_FILE, Stored, validity::RefusedCopy};
 use lictor_config::{Config, Flags, load};
 use lictor_io::{host, plain_text::read_small_text};
 

@@ -25,7 +25,8 @@ use lictor_io::{
 };
 use lictor_local::node_id;
 use lictor_rpc::{
-    AgentTls, Connector, HostAction, HostRequest, HostResponse, Standing, Unanswered, Wait, ask_all, ask_any,
+    AgentTls, Connector, HostAction, HostRequest, HostResponse, HostValidity, Unanswered, Wait, ask_all,
+    ask_any,
 };
 
 /// The servers of the host's datacenter.
@@ -80,21 +81,21 @@ impl Servers {
 
     /// Asks whether the agent at `address` may act as this host. Any objection counts, because the other servers may not know
     /// its reason yet. `None` if no server responds.
-    pub async fn standing(&self, address: IpAddr, is_copy: bool) -> Option<Standing> {
+    pub async fn validity(&self, address: IpAddr, is_copy: bool) -> Option<HostValidity> {
         let action =
-            HostAction::Standing { token: self.token.clone(), node_id: self.node_id, address, is_copy };
+            HostAction::Validity { token: self.token.clone(), node_id: self.node_id, address, is_copy };
         let request = HostRequest::from(action);
         let mut responses =
             ask_all(&self.addresses, Wait::DIRECT, |server| request.send(&self.connector, server));
-        let mut standing = None;
-        while matches!(standing, None | Some(Standing::Good))
+        let mut validity = None;
+        while matches!(validity, None | Some(HostValidity::Good))
             && let Some(response) = responses.next().await
         {
-            if let Ok(HostResponse::Standing(found)) = response {
-                standing = Some(found);
+            if let Ok(HostResponse::Validity(found)) = response {
+                validity = Some(found);
             }
         }
-        standing
+        validity
     }
 
     /// Returns the certificate authorities that this host trusts, as DER.

@@ -7,10 +7,10 @@ use crate::{
     SERVICE_MAINTENANCE, ServiceQuery,
 };
 
-/// The standing of an instance, and why it is not healthy.
+/// The rank of an instance, and why it is not healthy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InstanceHealth {
-    pub standing: Standing,
+    pub answer_rank: AnswerRank,
     /// `None` for a healthy instance.
     pub reason: Option<Reason>,
     /// The check that shows the reason.
@@ -19,7 +19,7 @@ pub struct InstanceHealth {
 
 /// How willingly DNS returns an instance. The variants are sorted from the first choice to the last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Standing {
+pub enum AnswerRank {
     #[default]
     Healthy,
     Failing,
@@ -52,7 +52,7 @@ pub enum Criteria<'a> {
 }
 
 /// Judges an instance. `evidence` is what gossip shows this agent. A copy from [`FailedHosts::apply_reports`] and
-/// [`FailedHosts::mark`] already contains it, and has the same standing without it.
+/// [`FailedHosts::mark`] already contains it, and has the same rank without it.
 pub fn judge(instance: &Instance, evidence: Option<&FailedHosts>, criteria: Criteria) -> InstanceHealth {
     let reported = evidence.filter(|_| criteria.uses_reports()).and_then(|hosts| hosts.as_reported(instance));
     let instance = reported.as_ref().unwrap_or(instance);
@@ -65,24 +65,24 @@ pub fn judge(instance: &Instance, evidence: Option<&FailedHosts>, criteria: Crit
 
     let failing = || instance.all_checks().filter(|check| criteria.objects_to(check));
     let critical = failing().filter(|check| check.status.health() == Health::Critical);
-    let standing = match critical.map(|check| standing_by(check)).max() {
-        _ if instance.is_in_maintenance() => Standing::Withdrawn,
-        Some(standing) => standing,
-        None if health == Health::Critical => Standing::OnFailedHost,
-        None => Standing::Failing,
+    let answer_rank = match critical.map(|check| rank_by(check)).max() {
+        _ if instance.is_in_maintenance() => AnswerRank::Withdrawn,
+        Some(answer_rank) => answer_rank,
+        None if health == Health::Critical => AnswerRank::OnFailedHost,
+        None => AnswerRank::Failing,
     };
     let check = failing().min_by_key(|check| (Reason::of(check), Reverse(check.status.health())));
     let reason = check.map_or(Reason::HostFailedInGossip, |check| Reason::of(check));
-    InstanceHealth { standing, reason: Some(reason), check: check.cloned() }
+    InstanceHealth { answer_rank, reason: Some(reason), check: check.cloned() }
 }
 
-/// Returns the standing that a critical check causes.
-fn standing_by(check: &Check) -> Standing {
+/// Returns the rank that a critical check causes.
+fn rank_by(check: &Check) -> AnswerRank {
     match &*check.id {
-        HOST_SHUTDOWN => Standing::ShutDown,
-        SERF_HEALTH => Standing::OnFailedHost,
-        _ if check.may_report_withdrawal() => Standing::Withdrawn,
-        _ => Standing::Failing,
+        HOST_SHUTDOWN => AnswerRank::ShutDown,
+        SERF_HEALTH => AnswerRank::OnFailedHost,
+        _ if check.may_report_withdrawal() => AnswerRank::Withdrawn,
+        _ => AnswerRank::Failing,
     }
 }
 
@@ -150,9 +150,9 @@ impl<'a> Criteria<'a> {
 }
 
 impl Instance {
-    /// Returns the standing of an instance. It may be a copy with what gossip says about it.
-    pub fn standing(&self, only_passing: bool) -> Standing {
-        judge(self, None, Criteria::AllChecks { only_passing }).standing
+    /// Returns the rank of an instance. It may be a copy with what gossip says about it.
+    pub fn answer_rank(&self, only_passing: bool) -> AnswerRank {
+        judge(self, None, Criteria::AllChecks { only_passing }).answer_rank
     }
 }
 
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
     use crate::{Catalog, Command, HealthReport, Node, Register, ReportedCause, Service};
 
-    /// The columns are the checks in the catalog, the evidence, the criteria, the standing and the reason. A check is
+    /// The columns are the checks in the catalog, the evidence, the criteria, the rank and the reason. A check is
     /// critical unless it names a status.
     const CASES: &str = "
         up=passing                          | -              | -          | Healthy
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn catalog_and_evidence_give_one_standing_with_its_reason() {
+    fn catalog_and_evidence_give_one_rank_with_its_reason() {
         for case in CASES.trim().lines() {
             let [checks, gossip, asked, expected] = Vec::from_iter(case.split('|').map(str::trim))[..] else {
                 panic!("{case}")
@@ -250,7 +250,7 @@ mod tests {
             };
 
             let verdict = judge(service.instances().next().unwrap(), Some(&hosts), criteria);
-            let mut found = vec![format!("{:?}", verdict.standing)];
+            let mut found = vec![format!("{:?}", verdict.answer_rank)];
             found.extend(verdict.reason.map(|reason| format!("{reason:?}")));
             found.extend(
                 verdict

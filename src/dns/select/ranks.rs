@@ -1,27 +1,30 @@
-//! Counts and draws the instances of a name by their standing, from precomputed tables.
+//! Counts and draws the instances of a name by their rank, from precomputed tables.
 
-use super::part::{Part, STANDINGS};
+use super::part::{Part, RANKS};
 use crate::{
     fast,
     protocol::Answer,
     respond::{AnswerContext, Lookup},
 };
-use lictor_catalog::{ServiceEntry, Standing};
+use lictor_catalog::{AnswerRank, ServiceEntry};
 
 impl AnswerContext<'_> {
-    /// Returns the number of the instances with each of the [`STANDINGS`], and then of those that have shut down.
-    pub(crate) fn count_standings(&self, lookup: &Lookup) -> [usize; 4] {
+    /// Returns the number of the instances with each of the [`RANKS`], and then of those that have shut down.
+    pub(crate) fn count_ranks(&self, lookup: &Lookup) -> [usize; 4] {
         let only_passing = self.is_only_passing();
         let counts = self.with_instances(lookup, |service, [_, tag]| {
             let counter = fast::Counter::new(service, tag, self.addresses, only_passing);
             let all = counter.count(service);
-            [Standing::Healthy, Standing::Failing, Standing::OnFailedHost, Standing::ShutDown].map(
-                |standing| match standing {
-                    Standing::Healthy => all.healthy,
+            [AnswerRank::Healthy, AnswerRank::Failing, AnswerRank::OnFailedHost, AnswerRank::ShutDown].map(
+                |answer_rank| match answer_rank {
+                    AnswerRank::Healthy => all.healthy,
                     _ if all.healthy == all.total => 0,
                     _ => {
                         counter
-                            .count(&fast::subset(service, fast::Selection::Standing(standing, only_passing)))
+                            .count(&fast::subset(
+                                service,
+                                fast::Selection::AnswerRank(answer_rank, only_passing),
+                            ))
                             .total
                     }
                 },
@@ -30,17 +33,17 @@ impl AnswerContext<'_> {
         counts.unwrap_or_default()
     }
 
-    /// Returns the records of about `instances_max` instances with one standing. Host names are not resolved.
-    pub(crate) fn draw_standing(
+    /// Returns the records of about `instances_max` instances with one rank. Host names are not resolved.
+    pub(crate) fn draw_rank(
         &self,
         lookup: &Lookup,
-        standing: Standing,
+        answer_rank: AnswerRank,
         instances_max: usize,
         random: &mut fastrand::Rng,
     ) -> Answer {
         let answer = self.with_instances(lookup, |service, [name, tag]| {
-            let selection = fast::Selection::Standing(standing, self.is_only_passing());
-            let copy = (standing != Standing::Healthy).then(|| fast::subset(service, selection));
+            let selection = fast::Selection::AnswerRank(answer_rank, self.is_only_passing());
+            let copy = (answer_rank != AnswerRank::Healthy).then(|| fast::subset(service, selection));
             let (service, wanted) = (copy.as_deref().unwrap_or(service), self.wanted(name, tag));
             let kind = fast::Kind::new(self.qtype);
             self.drawn_answer(
@@ -53,11 +56,11 @@ impl AnswerContext<'_> {
 
     /// Returns what this datacenter contributes to the response of an agent in another one.
     pub(crate) fn part(&self, lookup: &Lookup, has_failing: bool, random: &mut fastrand::Rng) -> Part {
-        let [counts @ .., shut_down] = self.count_standings(lookup).map(|count| count as u32);
+        let [counts @ .., shut_down] = self.count_ranks(lookup).map(|count| count as u32);
         let mut part = Part { counts, shut_down, ..Part::default() };
-        for ((standing, count), answer) in STANDINGS.into_iter().zip(counts).zip(&mut part.answers) {
-            if count > 0 && (has_failing || standing == Standing::Healthy) {
-                *answer = self.draw_standing(lookup, standing, self.items_max, random);
+        for ((answer_rank, count), answer) in RANKS.into_iter().zip(counts).zip(&mut part.answers) {
+            if count > 0 && (has_failing || answer_rank == AnswerRank::Healthy) {
+                *answer = self.draw_rank(lookup, answer_rank, self.items_max, random);
                 self.resolve_own_hosts(answer, random);
             }
         }

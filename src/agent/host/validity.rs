@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::shared::Shared;
-use lictor_admission::host::standing::Objection;
+use lictor_admission::host::validity::Objection;
 use lictor_cluster::problems::Code;
 
 /// Lets a removed host leave, so that its name is free. It keeps running, because it may be the name server of its host.

@@ -1,7 +1,7 @@
 //! Tests of whether an agent may act as its host.
 
 use super::{hosts, join::member, secret};
-use crate::decide::{join::Situation, standing::Finding};
+use crate::decide::{join::Situation, validity::Finding};
 use lictor_gossip::{Members, Status};
 
 #[test]
