@@ -4,7 +4,7 @@ use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
 use uuid::Uuid;
 
-use crate::host::Keeper;
+use crate::host::HostCredentials;
 use lictor_catalog::{Rotation, Secret, Subscribe, Text, fold_key};
 use lictor_cluster::{Cluster, DatacenterError};
 use lictor_gossip::{DATACENTER_ID, Member, Members, Operation, Pool, PoolEnded, Status};
@@ -23,7 +23,7 @@ pub struct Context {
     pub data_dir: Option<PathBuf>,
     pub settings: Arc<dyn Settings>,
     /// `None` unless this agent was invited.
-    pub keeper: Option<Arc<Keeper>>,
+    pub credentials: Option<Arc<HostCredentials>>,
 }
 
 /// The settings of the agent that a reload can replace.
@@ -88,11 +88,13 @@ impl Context {
     /// Returns whether this is a server of a secondary datacenter that admits and certifies its own hosts. After `lictor rejoin`, its
     /// catalog counts again once it has a copy from the chosen servers.
     pub(crate) fn manages_own_hosts(&self) -> bool {
-        let Some((raft, keeper)) = self.cluster.raft().zip(self.keeper.as_ref()) else { return false };
+        let Some((raft, credentials)) = self.cluster.raft().zip(self.credentials.as_ref()) else {
+            return false;
+        };
         let catalog = raft.catalog();
         catalog.manages_own_hosts()
             && !self.is_in_primary()
-            && !keeper.stored().has_abandoned(catalog.primary_id())
+            && !credentials.stored().has_abandoned(catalog.primary_id())
     }
 
     /// Returns whether the catalog of this server is the source of its datacenter's certificates and secrets.

@@ -27,14 +27,14 @@ use uuid::Uuid;
 use crate::{
     context::Context,
     host::{
-        HostKey, Keeper,
+        HostCredentials, HostKey,
         key::{authority_key, is_credential_of, key_in},
         stored::authorities,
     },
     server::Admissions,
 };
 use lictor_catalog::{Text, msgpack};
-use lictor_gossip::{Kind, Pool, VISIT};
+use lictor_gossip::{KEYLESS, Kind, Pool};
 use lictor_io::{
     net::{ClientLimiter, ClientLimits, Stream, tls::is_signed_by},
     random,
@@ -52,7 +52,7 @@ struct Proof {
 }
 
 /// A host that asks members for the servers.
-pub struct Visitor {
+pub struct KeylessCaller {
     /// The local address of its connections, unless that is unspecified.
     pub address: IpAddr,
     pub node: Text,
@@ -67,27 +67,28 @@ const WHERE: u8 = 3;
 /// Time limit for a member to name the servers.
 const WHERE_WAIT: Duration = Duration::from_secs(2);
 /// Maximum number of connections without a gossip key that an invited agent serves. Further ones are closed.
-const VISITS_MAX: ClientLimits = ClientLimits { all: 256, per_client: 4 };
+const CONNECTIONS_MAX: ClientLimits = ClientLimits { all: 256, per_client: 4 };
 
 /// Serves these requests for one pool, until that ends.
-pub async fn serve(context: Arc<Context>, keeper: Arc<Keeper>, pool: Pool, kind: Kind) {
-    let mut visitors = pool.visitors();
+pub async fn serve(context: Arc<Context>, credentials: Arc<HostCredentials>, pool: Pool, kind: Kind) {
+    let mut keyless_connections = pool.keyless_connections();
     let limiter = Arc::<ClientLimiter>::default();
-    let mut visits = JoinSet::new();
-    while let Some((stream, from)) = visitors.recv().await {
-        while visits.try_join_next().is_some() {}
-        let Ok(permit) = limiter.acquire(Some(from.ip()), VISITS_MAX) else { continue };
-        let visit = timeout(Wait::DIRECT.0, answer(context.clone(), keeper.clone(), stream, from.ip(), kind));
-        visits.spawn_boxed(async move {
+    let mut exchanges = JoinSet::new();
+    while let Some((stream, from)) = keyless_connections.recv().await {
+        while exchanges.try_join_next().is_some() {}
+        let Ok(permit) = limiter.acquire(Some(from.ip()), CONNECTIONS_MAX) else { continue };
+        let exchange =
+            timeout(Wait::DIRECT.0, answer(context.clone(), credentials.clone(), stream, from.ip(), kind));
+        exchanges.spawn_boxed(async move {
             let _permit = permit;
-            let _visitor_repeats_it = visit.await;
+            let _caller_repeats_it = exchange.await;
         });
     }
 }
 
 async fn answer(
     context: Arc<Context>,
-    keeper: Arc<Keeper>,
+    credentials: Arc<HostCredentials>,
     mut stream: Stream,
     from: IpAddr,
     kind: Kind,
@@ -102,15 +103,15 @@ async fn answer(
         }
         (CALL, _) if kind == Kind::Lan || !context.is_in_primary() => {
             let server = (from, stream.read_u16().await?).into();
-            keeper.hear_of((server, kind));
+            credentials.hear_of((server, kind));
             if kind == Kind::Wan {
-                keeper.hear_of_rival(server);
+                credentials.hear_of_other_set(server);
             }
         }
         (WHERE, _) => {
             let nonce = random::id();
             write(&mut stream, &nonce).await?;
-            if read::<Proof>(&mut stream).await?.is_valid(&context, &keeper, nonce) {
+            if read::<Proof>(&mut stream).await?.is_valid(&context, &credentials, nonce) {
                 write(&mut stream, &cluster.rpc().addresses()).await?;
             }
         }
@@ -122,7 +123,7 @@ async fn answer(
 /// Connects to the gossip port of an agent for one of the requests.
 pub async fn open(from: IpAddr, member: SocketAddr, request: u8) -> io::Result<Stream> {
     let mut stream = Stream::connect_from(from, member).await?;
-    stream.write_all(&[&VISIT[..], &[request]].concat()).await?;
+    stream.write_all(&[&KEYLESS[..], &[request]].concat()).await?;
     Ok(stream)
 }
 
@@ -134,15 +135,15 @@ pub async fn call(context: &Context, member: SocketAddr) -> io::Result<()> {
     stream.read(&mut [0]).await.map(drop)
 }
 
-impl Visitor {
-    pub fn of_agent(context: &Context, keeper: &Keeper) -> Visitor {
+impl KeylessCaller {
+    pub fn of_agent(context: &Context, credentials: &HostCredentials) -> KeylessCaller {
         let identity = context.cluster.identity();
-        Visitor {
+        KeylessCaller {
             address: context.local_address(),
             node: identity.node_name.clone(),
             is_server: identity.server,
-            key: keeper.key.clone(),
-            credential: keeper
+            key: credentials.key.clone(),
+            credential: credentials
                 .stored()
                 .fetched()
                 .map(|secrets| secrets.credential.clone())
@@ -171,8 +172,8 @@ impl Visitor {
 }
 
 impl Proof {
-    fn is_valid(&self, context: &Context, keeper: &Keeper, nonce: Uuid) -> bool {
-        let stored = keeper.stored();
+    fn is_valid(&self, context: &Context, credentials: &HostCredentials, nonce: Uuid) -> bool {
+        let stored = credentials.stored();
         let host = (&**context.datacenter(), &*self.node, self.is_server);
         let message = question(nonce, context.cluster.identity().advertise);
         let mut trusted = stored.secrets.iter().flat_map(authorities).filter_map(|pem| authority_key(pem));

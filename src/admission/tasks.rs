@@ -19,7 +19,7 @@ use crate::{
         lead::lead,
         missed_rotation, missing_datacenters,
         missing_hosts::call_missing,
-        primary_rivals, removed_servers, rivals,
+        other_primary_set, other_set, removed_servers,
     },
     services,
 };
@@ -53,12 +53,12 @@ pub fn start(
     if settings.is_for_https {
         spawn_until(tasks, stop, keep_valid::<Https>(context.clone()));
     }
-    if let Some(keeper) = &context.keeper {
-        spawn_until(tasks, stop, host::follow(context.clone(), keeper.clone(), joins));
-        spawn_until(tasks, stop, services::watch::report_failures(context.clone(), keeper.clone()));
+    if let Some(credentials) = &context.credentials {
+        spawn_until(tasks, stop, host::follow(context.clone(), credentials.clone(), joins));
+        spawn_until(tasks, stop, services::watch::report_failures(context.clone(), credentials.clone()));
         let wan = context.wan_pool.clone().map(|pool| (pool, Kind::Wan));
         for (pool, kind) in [(context.pool.clone(), Kind::Lan)].into_iter().chain(wan) {
-            spawn_until(tasks, stop, gossip_port::serve(context.clone(), keeper.clone(), pool, kind));
+            spawn_until(tasks, stop, gossip_port::serve(context.clone(), credentials.clone(), pool, kind));
         }
     }
     let Some(server) = context.cluster.server().filter(|_| context.cluster.acls().is_some()) else { return };
@@ -70,12 +70,16 @@ pub fn start(
         spawn_until(tasks, stop, missing_datacenters::report(context.clone(), server.raft().clone()));
         spawn_until(tasks, stop, ephemeral::remove_when_gone(context.clone(), server.clone()));
     }
-    if let Some(keeper) = &context.keeper {
-        spawn_until(tasks, stop, lead(context.clone(), keeper.clone(), server.clone()));
-        spawn_until(tasks, stop, rivals::watch(context.clone(), keeper.clone(), server.raft().clone()));
-        spawn_until(tasks, stop, primary_rivals::watch(context.clone(), keeper.clone()));
+    if let Some(credentials) = &context.credentials {
+        spawn_until(tasks, stop, lead(context.clone(), credentials.clone(), server.clone()));
+        spawn_until(
+            tasks,
+            stop,
+            other_set::watch(context.clone(), credentials.clone(), server.raft().clone()),
+        );
+        spawn_until(tasks, stop, other_primary_set::watch(context.clone(), credentials.clone()));
         spawn_until(tasks, stop, missed_rotation::report(context.clone(), server.raft().clone()));
         spawn_until(tasks, stop, call_missing(context.clone(), server.raft().clone()));
-        spawn_until(tasks, stop, follow_keys(context.clone(), keeper.clone(), server.raft().clone()));
+        spawn_until(tasks, stop, follow_keys(context.clone(), credentials.clone(), server.raft().clone()));
     }
 }

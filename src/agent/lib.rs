@@ -32,7 +32,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use gossip::{membership, wan};
 use host::presence::Departure;
-use lictor_admission::host::{Joins, Keeper, validity::Objection};
+use lictor_admission::host::{HostCredentials, Joins, validity::Objection};
 use lictor_api::audit::AuditLog;
 use lictor_catalog::Subscribe;
 use lictor_check::Runner;
@@ -130,10 +130,12 @@ impl Agent {
         }
         let state_dir = data_dir.filter(|_| !settings.in_memory);
         let (identity, seed) = read_seed(identity, &mut settings, state_dir)?;
-        let keeper = Keeper::open(&identity, &resources.tls, state_dir)?;
-        if let Some(keeper) = &keeper {
+        let credentials = HostCredentials::open(&identity, &resources.tls, state_dir)?;
+        if let Some(credentials) = &credentials {
             for pool in [&mut settings.pool, &mut settings.wan_pool] {
-                pool.joining.addresses.retain(|join| !join.ip().is_some_and(|ip| keeper.has_abandoned(ip)));
+                pool.joining
+                    .addresses
+                    .retain(|join| !join.ip().is_some_and(|ip| credentials.has_abandoned(ip)));
             }
         }
         let start_pool = light_pool.unwrap_or(&lictor_gossip::Pool::start);
@@ -141,7 +143,7 @@ impl Agent {
             identity.clone(),
             &settings,
             state_dir,
-            keeper.as_deref(),
+            credentials.as_deref(),
             start_pool,
             stop.clone(),
         )?;
@@ -150,14 +152,14 @@ impl Agent {
             replica.discard_rows();
         }
         configure_cluster(&cluster, &mut settings, data_dir).await;
-        keeper.iter().for_each(|keeper| keeper.apply_tokens(cluster.tokens()));
+        credentials.iter().for_each(|credentials| credentials.apply_tokens(cluster.tokens()));
         let datacenter_id = cluster.raft().and_then(|raft| raft.catalog().datacenter_id());
         let (wan, wan_task) = wan::start(
             identity.clone(),
             &settings,
             state_dir,
             datacenter_id,
-            keeper.as_deref(),
+            credentials.as_deref(),
             stop.clone(),
         )?
         .unzip();
@@ -186,7 +188,7 @@ impl Agent {
             local.await_containers();
         }
         let is_permanent = settings.is_permanent
-            && keeper.as_ref().is_some_and(|keeper| keeper.is_ephemeral() != Some(true));
+            && credentials.as_ref().is_some_and(|credentials| credentials.is_ephemeral() != Some(true));
         if let Some(data_dir) = state_dir.filter(|_| is_permanent) {
             local.set_past(lictor_local::read_past(data_dir));
         }
@@ -222,7 +224,7 @@ impl Agent {
             membership,
             wan,
             tls: resources.tls,
-            keeper,
+            credentials,
             metrics,
             audit,
             token_stored: CancellationToken::new(),

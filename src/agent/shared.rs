@@ -21,7 +21,7 @@ use super::{
     resources::{ReadConfig, TestWatches},
 };
 use lictor_admission::host::{
-    Keeper,
+    HostCredentials,
     validity::{Objection, RefusedCopy},
 };
 use lictor_admission::services::records::{ROTATION_WAIT, Records};
@@ -64,7 +64,7 @@ pub struct Shared {
     pub addresses: Addresses,
     pub tls: Arc<Tls>,
     /// The key and the secrets of this host. `None` unless it was invited.
-    pub keeper: Option<Arc<Keeper>>,
+    pub credentials: Option<Arc<HostCredentials>>,
     pub metrics: Metrics,
     pub audit: Arc<AuditLog>,
     /// Cancelled once the servers can know the token of this agent. The first server of `lictor init` has to store it.
@@ -194,14 +194,14 @@ impl Shared {
             wan_pool: self.wan.as_ref().map(|wan| wan.pool.clone()),
             data_dir: self.data_dir.clone(),
             settings: self.clone(),
-            keeper: self.keeper.clone(),
+            credentials: self.credentials.clone(),
         })
     }
 
     /// Returns what this invited server must remember if Raft has stopped, because another server has the same data.
     pub fn refusal_by_raft(&self) -> Option<RefusedCopy> {
         let raft = self.cluster.raft().filter(|_| self.tls.current().settings().auto_encrypt.is_invited)?;
-        Some(RefusedCopy { original: raft.twin()?.ip(), servers: raft.peers() })
+        Some(RefusedCopy { original: raft.duplicate_server()?.ip(), servers: raft.peers() })
     }
 
     /// Reads the configuration again and applies it. If it has any error, nothing changes.
@@ -301,7 +301,8 @@ impl Shared {
         let (left, ()) = tokio::join!(self.membership.leave(), wan);
         if let Some(server) = self.cluster.server() {
             // The other servers do not respond to a host that `lictor remove` has taken out.
-            let removed = self.keeper.as_ref().map(|keeper| keeper.removed.clone()).unwrap_or_default();
+            let removed =
+                self.credentials.as_ref().map(|credentials| credentials.removed.clone()).unwrap_or_default();
             removed.run_until_cancelled(server.wait_for_removal()).await;
         }
         left

@@ -385,7 +385,8 @@ impl Shared {
             self.settings.http.clone(),
             stop.clone(),
         );
-        let api = api.with_sidecar_key(self.keeper.as_ref().map(|keeper| keeper.sidecar_key()));
+        let api =
+            api.with_sidecar_key(self.credentials.as_ref().map(|credentials| credentials.sidecar_key()));
         let api = Arc::new(api.with_mesh(self.mesh.clone(), self.xds.clone()).with_audit(self.audit.clone()));
         if self.cluster.is_mesh_enabled() {
             tasks.spawn_boxed(api.clone().follow_mesh());

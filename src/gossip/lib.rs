@@ -58,7 +58,7 @@ pub use counters::Counters;
 pub use driver::interface::{Encryption, EndReason, JoinOutcome, Settings as PoolSettings, StartError};
 #[cfg(feature = "sim")]
 pub use driver::light::LightPools;
-pub use driver::{BindError, MEMBER_NOT_VERIFIED, MEMBERS_NOT_SAVED, VISIT};
+pub use driver::{BindError, KEYLESS, MEMBER_NOT_VERIFIED, MEMBERS_NOT_SAVED};
 pub use keyring::{Key, Keyring, Operation, ParseKeyError, Refusal, Report};
 pub use machine::{
     Effect, Machine, PoolEvent, Query, RequestError, RequestId, TooLarge, UnknownMember, UserEvent,

@@ -177,11 +177,11 @@ impl Pool {
         let _has_ended = self.requests.send(Request::SetControl(control)).await;
     }
 
-    /// Returns the TCP connections that begin with [`VISIT`](crate::VISIT). They need no key. Only the first caller gets them.
-    pub fn visitors(&self) -> mpsc::Receiver<(lictor_io::net::Stream, SocketAddr)> {
-        let (sender, visitors) = mpsc::channel(REQUESTS_MAX);
-        let _has_other_receiver = self.shared.visitors.set(sender);
-        visitors
+    /// Returns the TCP connections that begin with [`KEYLESS`](crate::KEYLESS). They need no key. Only the first caller gets them.
+    pub fn keyless_connections(&self) -> mpsc::Receiver<(lictor_io::net::Stream, SocketAddr)> {
+        let (sender, keyless_connections) = mpsc::channel(REQUESTS_MAX);
+        let _has_other_receiver = self.shared.keyless_connections.set(sender);
+        keyless_connections
     }
 
     /// Returns whether only the host of a member can change its tags, because it must sign them.

@@ -518,7 +518,7 @@ impl Raft {
     }
 
     /// Returns the address of another server with the same data, if Raft has stopped because of that one.
-    pub fn twin(&self) -> Option<SocketAddr> {
+    pub fn duplicate_server(&self) -> Option<SocketAddr> {
         if let Some(StopReason::IdInUse(address)) = self.network.stop_reason() { Some(address) } else { None }
     }
 

@@ -19,7 +19,7 @@ pub enum Finding {
     },
     /// A member with the name of the host counts as alive at this address. If it does not respond, the host has only moved.
     /// Only the key of the host can sign that name, so the node ID does not matter.
-    Twin {
+    Duplicate {
         node: Text,
         address: IpAddr,
     },
@@ -39,7 +39,7 @@ impl Situation<'_> {
         let node = host.node.clone();
         match self.members.get(&*fold(&node)) {
             Some(member) if member.status == Status::Alive && member.address.ip() != address => {
-                Finding::Twin { node, address: member.address.ip() }
+                Finding::Duplicate { node, address: member.address.ip() }
             }
             _ => Finding::Alone { node },
         }

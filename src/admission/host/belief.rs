@@ -25,7 +25,7 @@ pub struct Evidence {
     /// Whether an operator has recently directed this agent to the primary datacenter instead.
     pub is_overruled: bool,
     /// Whether this agent has its address only from a call or from a neighbour, which prove nothing.
-    pub is_hearsay: bool,
+    pub has_unverified_address: bool,
 }
 
 pub struct Answer {
@@ -78,7 +78,9 @@ const RANKING: [Doubt; 4] = [Doubt::UnknownKey, Doubt::Foreign, Doubt::Outvoted,
 pub fn believe(stored: &Stored, answer: &Answer, claim: Claim) -> Result<(), Doubt> {
     let all = match claim {
         _ if answer.is_removed(stored) => return Err(Doubt::Removed),
-        _ if answer.server.is_hearsay && answer.server.key.is_none() => return Err(Doubt::Stranger),
+        _ if answer.server.has_unverified_address && answer.server.key.is_none() => {
+            return Err(Doubt::Stranger);
+        }
         Claim::Validity if answer.is_from(Kind::Wan) => return Err(Doubt::OtherDatacenter),
         // A stolen server could list all others as removed, for good. After its own removal, it is no longer a member.
         Claim::RemovedServers if !answer.server.is_member => return Err(Doubt::NotMember),
@@ -87,32 +89,32 @@ pub fn believe(stored: &Stored, answer: &Answer, claim: Claim) -> Result<(), Dou
         Claim::Secrets(all) => all,
     };
     let secrets = answer.acceptable_secrets(stored)?;
-    let rivals = all.iter().filter(|rival| !rival.is_removed(stored));
-    let rivals =
-        Vec::from_iter(rivals.filter_map(|rival| Some((rival, rival.acceptable_secrets(stored).ok()?))));
+    let others = all.iter().filter(|other| !other.is_removed(stored));
+    let others =
+        Vec::from_iter(others.filter_map(|other| Some((other, other.acceptable_secrets(stored).ok()?))));
 
     // All servers of the primary datacenter may be new, and the neighbours of this one know nothing about that.
-    let has_primary = rivals.iter().any(|(rival, _)| rival.is_from(Kind::Wan));
-    let competes = |rival: &Answer| !(has_primary && rival.is_no_news(stored));
+    let has_primary = others.iter().any(|(other, _)| other.is_from(Kind::Wan));
+    let competes = |other: &Answer| !(has_primary && other.is_no_news(stored));
     if !competes(answer) {
         return Err(Doubt::NoNews);
     }
 
     // A removed server may still run, and neither it nor this host may know of its removal. So each known key votes for the
     // servers that it lists, once, however many addresses it has.
-    let voters = rivals.iter().filter(|(rival, _)| stored.secrets.is_none() || rival.is_known(stored));
-    let lists = BTreeMap::from_iter(voters.map(|(rival, secrets)| (rival.server.key, &secrets.server_keys)));
-    let rank = |&(rival, secrets): &(&Answer, &HostSecrets)| {
-        let votes = lists.values().filter(|list| rival.server.key.is_none_or(|key| list.contains(&key)));
+    let voters = others.iter().filter(|(other, _)| stored.secrets.is_none() || other.is_known(stored));
+    let lists = BTreeMap::from_iter(voters.map(|(other, secrets)| (other.server.key, &secrets.server_keys)));
+    let rank = |&(other, secrets): &(&Answer, &HostSecrets)| {
+        let votes = lists.values().filter(|list| other.server.key.is_none_or(|key| list.contains(&key)));
         [
-            rival.is_known(stored).into(),
-            (!rival.server.is_foreign).into(),
+            other.is_known(stored).into(),
+            (!other.server.is_foreign).into(),
             votes.count() as u64,
             secrets.number,
         ]
     };
     let own = rank(&(answer, secrets));
-    let best = rivals.iter().filter(|(rival, _)| competes(rival)).map(rank).fold(own, Ord::max);
+    let best = others.iter().filter(|(other, _)| competes(other)).map(rank).fold(own, Ord::max);
     (0..RANKING.len()).find(|&part| own[part] != best[part]).map_or(Ok(()), |part| Err(RANKING[part].clone()))
 }
 

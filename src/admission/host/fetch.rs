@@ -19,12 +19,12 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
     belief::{Answer, Claim, Doubt, Evidence, believe},
-    keeper::Keeper,
+    credentials::HostCredentials,
     stored::Stored,
 };
 use crate::{
     context::Context,
-    gossip_port::{self, Visitor},
+    gossip_port::{self, KeylessCaller},
     server::{Admissions, AnswerError},
 };
 use lictor_cluster::{Server, ServerView, join::JoinAddress};
@@ -48,7 +48,7 @@ pub(super) type Candidate = (SocketAddr, Kind);
 #[derive(Clone)]
 pub(super) struct Fetcher {
     pub context: Arc<Context>,
-    pub keeper: Arc<Keeper>,
+    pub credentials: Arc<HostCredentials>,
     pub joins: Joins,
     /// The Raft peers at the start. On a copy of the only server, nothing else has the address of the original.
     pub first_peers: Vec<SocketAddr>,
@@ -89,7 +89,7 @@ impl Fetcher {
         further: &[Candidate],
         heard: &[Candidate],
     ) -> (Vec<Answer>, FuturesUnordered<BoxFuture<'static, Answer>>) {
-        let stored = self.keeper.stored();
+        let stored = self.credentials.stored();
         let has_secrets = |answer: &Answer| answer.status.secrets.is_ok() && !answer.server.is_overruled;
         let mut answers = Vec::new();
         let mut asked = FuturesUnordered::new();
@@ -150,7 +150,7 @@ impl Fetcher {
     /// Returns whether this is a server of a secondary datacenter that issues its own secrets. Its catalog may not be loaded yet.
     pub fn is_linked_server(&self) -> bool {
         let has_own_secrets =
-            || self.keeper.stored().fetched().is_some_and(|own| own.primary_number.is_some());
+            || self.credentials.stored().fetched().is_some_and(|own| own.primary_number.is_some());
         self.is_secondary_server() && (has_own_secrets() || self.context.manages_own_hosts())
     }
 
@@ -171,7 +171,7 @@ impl Fetcher {
 
     /// Returns all addresses at which this server may find the primary datacenter.
     async fn primary_servers(&self) -> BTreeSet<SocketAddr> {
-        let mut servers = self.keeper.stored().primary_servers.clone();
+        let mut servers = self.credentials.stored().primary_servers.clone();
         servers.extend(self.primary_servers_in_gossip());
         if let Some(federation) =
             self.context.cluster.raft().and_then(|raft| raft.catalog().federation().cloned())
@@ -185,18 +185,18 @@ impl Fetcher {
     /// Asks servers of the primary datacenter, without the token of this host: those in `named`, or else all that it has heard of.
     pub async fn ask_primary(self, mut named: Vec<Candidate>) -> Vec<Answer> {
         if named.is_empty() {
-            named.extend(lock(&self.keeper.heard).extract_if(.., |(_, kind)| *kind == Kind::Wan));
+            named.extend(lock(&self.credentials.heard).extract_if(.., |(_, kind)| *kind == Kind::Wan));
             let known = fastrand::choose_multiple(self.primary_servers().await, CANDIDATES_MAX);
             named.extend(known.into_iter().map(|server| (server, Kind::Wan)));
         }
-        let number = self.keeper.stored().fetched().map_or(0, |own| own.number);
+        let number = self.credentials.stored().fetched().map_or(0, |own| own.number);
         let request = SecretsRequest { number, ..self.request() };
         let mut asked =
             FuturesUnordered::from_iter(named.into_iter().map(|server| self.ask(server, &request, false)));
         let mut answers = Vec::new();
         let mut deadline = Instant::now() + 2 * Wait::DIRECT.0;
         while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
-            if answer.status.secrets.is_ok() && answer.is_known(&self.keeper.stored()) {
+            if answer.status.secrets.is_ok() && answer.is_known(&self.credentials.stored()) {
                 deadline = deadline.min(Instant::now() + OTHERS_WAIT);
             }
             answers.push(answer);
@@ -208,7 +208,7 @@ impl Fetcher {
     pub fn own_servers(&self) -> Vec<SocketAddr> {
         let cluster = &self.context.cluster;
         let identity = cluster.identity();
-        let mut own = self.keeper.stored().servers.clone();
+        let mut own = self.credentials.stored().servers.clone();
         own.extend(&self.first_peers);
         own.extend(cluster.rpc().addresses());
         own.extend(cluster.raft().map(|raft| raft.peers()).unwrap_or_default());
@@ -261,7 +261,7 @@ impl Fetcher {
         let fetcher = self.clone();
         Box::pin(async move {
             let mut answer = fetcher.ask_once(from, &request).await;
-            answer.server.is_hearsay = !gets_token;
+            answer.server.has_unverified_address = !gets_token;
             match answer.status.secrets {
                 Err(NoSecrets::UnknownKey) if gets_token => {
                     fetcher.ask_once(from, &fetcher.with_token(&request)).await
@@ -313,7 +313,7 @@ impl Fetcher {
         SecretsRequest {
             datacenter: identity.datacenter.clone(),
             node: identity.node_name.clone(),
-            key: self.keeper.key.public().to_vec(),
+            key: self.credentials.key.public().to_vec(),
             ..SecretsRequest::default()
         }
     }
@@ -344,22 +344,24 @@ impl Fetcher {
 
     /// Returns the servers that have called this host. Without any, it asks the members that it remembers.
     pub async fn heard_servers(&self) -> Vec<Candidate> {
-        if lock(&self.keeper.heard).is_empty() {
-            let stored = self.keeper.stored();
+        if lock(&self.credentials.heard).is_empty() {
+            let stored = self.credentials.stored();
             let chosen = fastrand::choose_multiple(stored.neighbours.values().copied(), NEIGHBOURS_ASKED);
-            for server in Visitor::of_agent(&self.context, &self.keeper).ask_for_servers(chosen).await {
-                self.keeper.hear_of((server, Kind::Lan));
+            for server in
+                KeylessCaller::of_agent(&self.context, &self.credentials).ask_for_servers(chosen).await
+            {
+                self.credentials.hear_of((server, Kind::Lan));
             }
         }
         let is_linked = self.is_linked_server();
-        lock(&self.keeper.heard).extract_if(.., |(_, kind)| *kind == Kind::Lan || !is_linked).collect()
+        lock(&self.credentials.heard).extract_if(.., |(_, kind)| *kind == Kind::Lan || !is_linked).collect()
     }
 
     /// Returns a request that registers the key of this host.
     fn with_token(&self, request: &SecretsRequest) -> SecretsRequest {
         SecretsRequest {
             token: Some(self.context.cluster.tokens().own()),
-            agent: Some(self.keeper.agent()),
+            agent: Some(self.credentials.agent()),
             ..request.clone()
         }
     }
@@ -374,7 +376,7 @@ impl Fetcher {
         let primary = &self.context.cluster.token_resolver().primary_datacenter();
         let datacenter = if kind == Kind::Wan { primary } else { self.context.datacenter() };
         let connector = self.context.connector_for(datacenter);
-        let known = self.keeper.stored().server_keys().clone();
+        let known = self.credentials.stored().server_keys().clone();
         let stream = self.connect((server, kind)).await.map_err(|error| format!("{server}: {error}"))?;
         let connection = match SecretsConnection::over(stream, &connector, server, known).await {
             Err(ConnectError::Untrusted(text)) => {
@@ -388,7 +390,7 @@ impl Fetcher {
         };
         evidence.key = Some(connection.server_key().ok_or("the server has no key")?);
         evidence.accessor = connection.server_accessor();
-        let signature = self.keeper.key.sign(&connection.challenge())?;
+        let signature = self.credentials.key.sign(&connection.challenge())?;
         connection.send(SecretsRequest { signature, ..request }).await
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! init -restore -trial       `trial` replaces all that connects the backup with its datacenter
-//! init -restore              fails if `search` finds the original; `server::rivals` keeps looking afterwards
+//! init -restore              fails if `search` finds the original; `server::other_set` keeps looking afterwards
 //! init -restore -take-over   attracts the hosts, even if the original runs
 //! ```
 

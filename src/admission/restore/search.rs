@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::Original;
 use crate::{
-    gossip_port::Visitor,
+    gossip_port::KeylessCaller,
     host::{HostKey, key::credential},
 };
 use lictor_catalog::{AgentsAuthority, Catalog, HostIdentity, Text};
@@ -24,7 +24,7 @@ use lictor_io::{
 use lictor_rpc::{ANY_SERVER, HostAction, HostRequest, HostResponse, Wait, ask_all};
 
 pub struct Search {
-    pub visitor: Visitor,
+    pub caller: KeylessCaller,
     pub tls: Arc<ClientConfig>,
     /// The name that the certificate of a server must have.
     pub server_name: String,
@@ -62,9 +62,9 @@ pub async fn find_original(
     let host =
         HostIdentity { node: "restore".into(), datacenter: datacenter.into(), ..HostIdentity::default() };
     let credential = credential(authority, &host, key.public())?;
-    let visitor = Visitor { address: from, node: host.node, is_server: false, key, credential };
+    let caller = KeylessCaller { address: from, node: host.node, is_server: false, key, credential };
     let search =
-        Search { visitor, tls: trusting(authority)?, server_name: ANY_SERVER.into(), server_port: None };
+        Search { caller, tls: trusting(authority)?, server_name: ANY_SERVER.into(), server_port: None };
 
     let original = Original::of(backup);
     let nodes = backup.hosts(datacenter).filter_map(|(_, host)| backup.node(&host.node));
@@ -107,7 +107,7 @@ impl Search {
         own: &[SocketAddr],
     ) -> Vec<(SocketAddr, Leader)> {
         let mut servers = BTreeSet::from_iter(fastrand::choose_multiple(servers, SERVERS_MAX));
-        servers.extend(self.visitor.ask_for_servers(fastrand::choose_multiple(hosts, HOSTS_ASKED)).await);
+        servers.extend(self.caller.ask_for_servers(fastrand::choose_multiple(hosts, HOSTS_ASKED)).await);
         let others = Vec::from_iter(servers.into_iter().filter(|server| !own.contains(server)));
         let results: Vec<_> = ask_all(&others, Wait::HELD, |server| self.ask(server)).collect().await;
         results.into_iter().flatten().collect()
@@ -119,7 +119,7 @@ impl Search {
             Wait::DIRECT
                 .limit(
                     server,
-                    request.send_with(self.visitor.address, self.tls.clone(), &self.server_name, server),
+                    request.send_with(self.caller.address, self.tls.clone(), &self.server_name, server),
                 )
                 .await
         };

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use uuid::Uuid;
 
-use crate::{context::Context, host::Keeper, host::certificate::agent_id};
+use crate::{context::Context, host::HostCredentials, host::certificate::agent_id};
 use lictor_catalog::{Catalog, HostIdentity, Subscribe, Table, changes_of};
 use lictor_io::{
     mutex::lock,
@@ -18,14 +18,14 @@ use lictor_raft::Raft;
 pub async fn follow_hosts(context: Arc<Context>, raft: Raft) {
     let changes = changes_of(&raft, vec![Table::AgentsAuthority.topic(), Table::AclTokens.topic()]);
     let mut driver = context.driver("refusing removed hosts").on(changes);
-    if let Some(keeper) = &context.keeper {
-        driver = driver.on_change(keeper.changes());
+    if let Some(credentials) = &context.credentials {
+        driver = driver.on_change(credentials.changes());
     }
     let mut published = Default::default();
     let publish = async move || {
         let catalog = raft.catalog();
         let authority = catalog.agents_authority().map(|authority| authority.certificate.clone());
-        let stored = context.keeper.as_ref().map(|keeper| keeper.stored()).unwrap_or_default();
+        let stored = context.credentials.as_ref().map(|credentials| credentials.stored()).unwrap_or_default();
         let reinstated = stored.reinstated();
         let current = (authority, catalog.removed_hosts().clone(), reinstated);
         if current != published {
@@ -49,7 +49,7 @@ pub fn key_of(catalog: &Catalog, accessor: Uuid) -> Option<Uuid> {
 }
 
 /// Passes the keys of the hosts in the catalog on to TLS and gossip.
-pub async fn follow_keys(context: Arc<Context>, keeper: Arc<Keeper>, raft: Raft) {
+pub async fn follow_keys(context: Arc<Context>, credentials: Arc<HostCredentials>, raft: Raft) {
     let changes = changes_of(&raft, vec![Table::AclTokens.topic()]);
     let driver = context.driver("reading the keys of the hosts").on(changes).resting(MODERATE);
     let publish = async move || {
@@ -57,7 +57,7 @@ pub async fn follow_keys(context: Arc<Context>, keeper: Arc<Keeper>, raft: Raft)
         let key = |host: &HostIdentity| Some(host.agent.as_ref()?.key);
         let current: BTreeSet<_> = catalog.all_hosts().filter_map(|(_, host)| key(host)).collect();
         let displaced: BTreeSet<_> = catalog.displaced_hosts().filter_map(|(host, _)| key(host)).collect();
-        *lock(&keeper.displaced) = &(&displaced - &current) - &keeper.stored().reinstated();
+        *lock(&credentials.displaced) = &(&displaced - &current) - &credentials.stored().reinstated();
         context.tls.automatic().known_keys.hosts.store(current.into());
     };
     driver.run(publish).await

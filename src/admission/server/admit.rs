@@ -194,7 +194,7 @@ impl Admissions {
             HostAction::Sign { token, request, node, is_server } => {
                 Ok(self.sign(Claim { token: &token, node: &node, is_server }, &request))
             }
-            HostAction::SignHttps(_) if self.context.keeper.is_none() => Ok(HostResponse::Refused(
+            HostAction::SignHttps(_) if self.context.credentials.is_none() => Ok(HostResponse::Refused(
                 "these servers sign no certificates for HTTPS, because they were secured by hand".into(),
             )),
             HostAction::SignHttps(request) => {
@@ -207,7 +207,7 @@ impl Admissions {
             }
             HostAction::Join { invitation, node, token, agent } => {
                 let Some(agent) = agent else { return Ok(JoinError::NoKey.into()) };
-                let stores_keys = self.context.keeper.is_some();
+                let stores_keys = self.context.credentials.is_some();
                 self.join(Candidate {
                     invitation: Invitation::id_of(invitation),
                     node,
@@ -240,8 +240,8 @@ impl Admissions {
                 Ok(join::describe_invitation(&catalog, &token, id))
             }
             HostAction::Identify { server_port } => {
-                if let Some((keeper, port)) = self.context.keeper.as_ref().zip(server_port) {
-                    keeper.hear_of_rival((origin.address, port).into());
+                if let Some((credentials, port)) = self.context.credentials.as_ref().zip(server_port) {
+                    credentials.hear_of_other_set((origin.address, port).into());
                 }
                 catalog.datacenter_id().map(HostResponse::DatacenterId).ok_or(AnswerError::NoLeader)
             }
@@ -261,12 +261,12 @@ impl Admissions {
             Finding::Unknown => return None,
             Finding::Removed => return Some(HostValidity::Removed),
             // The ping reaches the asking agent itself if the pool has accepted its address meanwhile.
-            Finding::Twin { node, address: original }
-                if self.responds(&node).await && matches!(examine(), Finding::Twin { .. }) =>
+            Finding::Duplicate { node, address: original }
+                if self.responds(&node).await && matches!(examine(), Finding::Duplicate { .. }) =>
             {
                 (node, HostValidity::Copy { original })
             }
-            Finding::Twin { node, .. } | Finding::Alone { node } => (node, HostValidity::Good),
+            Finding::Duplicate { node, .. } | Finding::Alone { node } => (node, HostValidity::Good),
         };
         if (is_copy || validity != HostValidity::Good) && !agent.address.is_unspecified() {
             self.server.report_copy(&node, agent.address, from);

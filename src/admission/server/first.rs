@@ -75,7 +75,7 @@ async fn create(context: &Context, server: &Server, seed: &Seed, data_dir: &Path
         propose(server, HostWrite::CreateAuthority(authority.clone())).await?;
         let (identity, secret) = (context.cluster.identity(), context.cluster.tokens().own());
         let (node, now) = (identity.node_name.clone(), unix_nanos().unwrap_or(0));
-        let agent = context.keeper.as_ref().map(|keeper| keeper.agent());
+        let agent = context.credentials.as_ref().map(|credentials| credentials.agent());
         let host = NewHost { node, accessor: random::id(), secret, replication: None, now, agent };
         propose(server, HostWrite::First { datacenter: identity.datacenter.clone(), host }).await?;
         // The requests of this agent were refused without its token.

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::admit::Admissions;
-use crate::{context::Context, host::Keeper};
+use crate::{context::Context, host::HostCredentials};
 use lictor_catalog::Secret;
 use lictor_gossip::{Kind, Operation, Pool, Refusal, Report};
 use lictor_io::pace::MODERATE;
@@ -19,11 +19,11 @@ const MEMBERS_WAIT: Duration = Duration::from_secs(20);
 /// its living members have the change.
 pub async fn change_keyring(
     context: &Arc<Context>,
-    keeper: &Keeper,
+    credentials: &HostCredentials,
     change: KeyringChange,
     pools: &[(Kind, &Pool)],
 ) -> Result<Vec<Report>, String> {
-    if matches!(&change, KeyringChange::Remove(key) if keeper.key_progress(Kind::Lan).0.first() == Some(key))
+    if matches!(&change, KeyringChange::Remove(key) if credentials.key_progress(Kind::Lan).0.first() == Some(key))
     {
         return Err(Refusal::Primary.to_string());
     }
@@ -41,21 +41,21 @@ pub async fn change_keyring(
             return Err(reason);
         }
     }
-    join_all(pools.iter().map(|(kind, pool)| wait_for_members(keeper, *kind, pool, &change)))
+    join_all(pools.iter().map(|(kind, pool)| wait_for_members(credentials, *kind, pool, &change)))
         .await
         .into_iter()
         .collect()
 }
 
 async fn wait_for_members(
-    keeper: &Keeper,
+    credentials: &HostCredentials,
     kind: Kind,
     pool: &Pool,
     change: &KeyringChange,
 ) -> Result<Report, String> {
     let deadline = Instant::now() + MEMBERS_WAIT;
     loop {
-        let (keys, step) = keeper.key_progress(kind);
+        let (keys, step) = credentials.key_progress(kind);
         if step == KeyStep::Drop && is_applied(change, &keys) {
             let mut report = pool.keyring(Operation::List, false).await.map_err(|error| error.to_string())?;
             let counts = report.keys.values().chain(report.primary.values());

@@ -19,7 +19,7 @@ use crate::{
             shares_name_and_key,
         },
     },
-    host::Keeper,
+    host::HostCredentials,
     services::authority,
 };
 use lictor_catalog::{
@@ -38,7 +38,7 @@ const STEP_TIME_MAX: Duration = Duration::from_secs(120);
 const NAMES_MAX: usize = 10;
 
 /// Does these duties while this server leads. Never returns.
-pub async fn lead(context: Arc<Context>, keeper: Arc<Keeper>, server: Arc<Server>) {
+pub async fn lead(context: Arc<Context>, credentials: Arc<HostCredentials>, server: Arc<Server>) {
     let unmanaged = context.cluster.supervisor().job(Code::GossipKeyUnmanaged);
     let stuck = context.cluster.supervisor().job(Code::RotationStuck);
     let changes = changes_of(server.raft(), vec![Table::AgentsAuthority.topic()]);
@@ -53,7 +53,10 @@ pub async fn lead(context: Arc<Context>, keeper: Arc<Keeper>, server: Arc<Server
         // Report what keeps the secrets from changing.
         let obstacles = match shared {
             Some(shared) if !shared.are_managed() => Overview::new(&context, &catalog).obstacles(),
-            None if leads_secondary && !keeper.are_keys_managed() && keeper.newest_token().is_some() => {
+            None if leads_secondary
+                && !credentials.are_keys_managed()
+                && credentials.newest_token().is_some() =>
+            {
                 vec!["the hosts that `lictor status` names in the primary datacenter".into()]
             }
             _ => Vec::new(),
@@ -68,21 +71,21 @@ pub async fn lead(context: Arc<Context>, keeper: Arc<Keeper>, server: Arc<Server
 
         // Write the next step.
         if leads_secondary && catalog.manages_own_hosts() {
-            return change_own_key(&context, &keeper, &server, &catalog).await;
+            return change_own_key(&context, &credentials, &server, &catalog).await;
         }
         if shared.is_some() && replace_deleted_token(&context, &server, &catalog).await {
             return Ok::<(), AnswerError>(());
         }
         let is_awaiting = || !Overview::new(&context, &catalog).obstacles().is_empty();
-        let clashes_with_rival = |shared| {
-            keeper.sees_rival.load(Relaxed) && shares_name_and_key(&catalog, shared, now_or_latest())
+        let clashes_with_other_set = |shared| {
+            credentials.sees_other_set.load(Relaxed) && shares_name_and_key(&catalog, shared, now_or_latest())
         };
-        let write = match shared.filter(|shared| has_keys(&context, &keeper, shared)) {
-            Some(shared) if needs_new_key(&catalog, shared) || clashes_with_rival(shared) => {
+        let write = match shared.filter(|shared| has_keys(&context, &credentials, shared)) {
+            Some(shared) if needs_new_key(&catalog, shared) || clashes_with_other_set(shared) => {
                 Some(SecretsWrite::ChangeKey { secret: new_seed(random::id), now: now_or_latest() })
             }
             Some(shared) => next_write(shared, is_awaiting, now_or_latest(), random::id),
-            None if leads_secondary => step_to_store(&context, &keeper, &catalog),
+            None if leads_secondary => step_to_store(&context, &credentials, &catalog),
             None => None,
         };
         let Some(mut write) = write else { return Ok(()) };
@@ -106,26 +109,26 @@ fn next_services_authority(catalog: &Catalog) -> Result<Option<Box<ServicesAutho
 }
 
 /// Returns whether this server has completed the last change. Otherwise hosts could miss a key that others still use.
-fn has_keys(context: &Context, keeper: &Keeper, shared: &SharedSecrets) -> bool {
+fn has_keys(context: &Context, credentials: &HostCredentials, shared: &SharedSecrets) -> bool {
     let is_done = |(keys, step): (Vec<_>, _)| keys.is_empty() || step == KeyStep::Drop;
-    keeper.stored().secrets.as_ref().is_some_and(|own| {
-        let lan = keeper.key_progress(Kind::Lan);
+    credentials.stored().secrets.as_ref().is_some_and(|own| {
+        let lan = credentials.key_progress(Kind::Lan);
         own.number == shared.number
             && (!own.are_managed || lan.0 == own.lan_keys)
             && is_done(lan)
-            && (context.wan_pool.is_none() || is_done(keeper.key_progress(Kind::Wan)))
+            && (context.wan_pool.is_none() || is_done(credentials.key_progress(Kind::Wan)))
     })
 }
 
 /// Locks a removed host out of this secondary datacenter's gossip, if the primary one cannot do that now.
 async fn change_own_key(
     context: &Context,
-    keeper: &Keeper,
+    credentials: &HostCredentials,
     server: &Server,
     catalog: &Catalog,
 ) -> Result<(), AnswerError> {
     let now = now_or_latest();
-    let is_due = |shared| needs_own_key(catalog, shared, now) && has_keys(context, keeper, shared);
+    let is_due = |shared| needs_own_key(catalog, shared, now) && has_keys(context, credentials, shared);
     if server.link().is_down()
         && catalog.agents_authority().is_some_and(|authority| is_due(&authority.shared))
     {
@@ -142,8 +145,12 @@ async fn change_own_key(
     Ok(())
 }
 
-fn step_to_store(context: &Context, keeper: &Keeper, catalog: &Catalog) -> Option<SecretsWrite> {
-    let stored = keeper.stored();
+fn step_to_store(
+    context: &Context,
+    credentials: &HostCredentials,
+    catalog: &Catalog,
+) -> Option<SecretsWrite> {
+    let stored = credentials.stored();
     let secrets = stored.secrets.as_ref()?;
     let (own, latest) = (catalog.rotation(), &secrets.rotation);
     // After a restore, the primary datacenter repeats the number of a rotation. The secrets of this server may be outdated

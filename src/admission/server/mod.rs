@@ -10,11 +10,11 @@ pub(crate) mod lead;
 pub(crate) mod missed_rotation;
 pub(crate) mod missing_datacenters;
 pub(crate) mod missing_hosts;
+pub(crate) mod other_primary_set;
+pub(crate) mod other_set;
 pub(crate) mod overview;
-pub(crate) mod primary_rivals;
 pub mod removal;
 pub(crate) mod removed_servers;
-pub(crate) mod rivals;
 mod secrets;
 
 pub use admit::{Admissions, AnswerError};

@@ -65,17 +65,17 @@ pub(crate) fn awaited(context: &Context, catalog: &Catalog, goal: Goal) -> Vec<T
     let members = context.cluster.members().borrow().clone();
     let candidates = if goal.concerns_clients() { &members } else { &context.cluster.server_view().get() };
     let mut hosts = awaited_hosts(catalog, context.datacenter(), candidates, goal);
-    if let Some(keeper) = &context.keeper {
-        hosts.retain(|name| lock(&keeper.completed).get(&fold_key(name)) != Some(&goal.number));
-        lock(&keeper.patience).skip_late(&mut hosts, &members, goal, now());
+    if let Some(credentials) = &context.credentials {
+        hosts.retain(|name| lock(&credentials.completed).get(&fold_key(name)) != Some(&goal.number));
+        lock(&credentials.patience).skip_late(&mut hosts, &members, goal, now());
     }
     hosts
 }
 
 impl Overview {
     pub fn new(context: &Context, catalog: &Catalog) -> Overview {
-        let Some(keeper) = &context.keeper else { return Overview::default() };
-        let stored = keeper.stored();
+        let Some(credentials) = &context.credentials else { return Overview::default() };
+        let stored = credentials.stored();
         let hosts = |goal| awaited(context, catalog, goal);
         let mut overview = Overview { invited: true, index: catalog.index(), ..Overview::default() };
         let Some(authority) = catalog.agents_authority().filter(|_| context.has_authority()) else {

@@ -16,7 +16,7 @@ use crate::{
         secrets::{self, Sender},
         sign::SignError,
     },
-    host::{Keeper, key::credential, steps::current_keys},
+    host::{HostCredentials, key::credential, steps::current_keys},
 };
 use lictor_catalog::{HostWrite, SecretsWrite, Subscribe, WITH_HOST_CHANGES, fold_key};
 use lictor_gossip::Kind;
@@ -37,21 +37,21 @@ impl Admissions {
         is_from_host: bool,
         id: Option<RequestId>,
     ) -> Result<HostResponse, AnswerError> {
-        let Some(keeper) = &self.context.keeper else {
+        let Some(credentials) = &self.context.credentials else {
             return Ok(HostResponse::Deferred(NOT_MANAGED.into()));
         };
-        if keeper.removed.is_cancelled() {
+        if credentials.removed.is_cancelled() {
             return Ok(HostResponse::Deferred("this server was removed".into()));
         }
         if let Some(number) = request.completed.filter(|_| is_from_host) {
-            return Ok(self.record_completion(keeper, request, number));
+            return Ok(self.record_completion(credentials, request, number));
         }
         // The copy here may lack the removal of another datacenter's host.
         if self.context.manages_own_hosts() && request.datacenter != *self.context.datacenter() {
             return Ok(HostResponse::Deferred("this server is in another datacenter than the host".into()));
         }
         let local = match self.position().0 {
-            Position::Secondary => self.answer_in_secondary(keeper, request).filter(|_| is_from_host),
+            Position::Secondary => self.answer_in_secondary(credentials, request).filter(|_| is_from_host),
             position => self.answer_from_catalog(request, position == Position::Leader).await?,
         };
         let mut response = match local {
@@ -62,7 +62,7 @@ impl Admissions {
             None => return Err(AnswerError::NoLeader),
         };
         if let (HostResponse::Secrets(response), true) = (&mut response, is_from_host) {
-            self.add_own_pool(keeper, request, response).await?;
+            self.add_own_pool(credentials, request, response).await?;
         }
         Ok(response)
     }
@@ -88,12 +88,17 @@ impl Admissions {
     }
 
     /// Records that a client agent of this datacenter has completed a step of a rotation.
-    fn record_completion(&self, keeper: &Keeper, request: &SecretsRequest, number: u64) -> HostResponse {
+    fn record_completion(
+        &self,
+        credentials: &HostCredentials,
+        request: &SecretsRequest,
+        number: u64,
+    ) -> HostResponse {
         match secrets::identify(&self.server.raft().catalog(), request, 0) {
             Sender::Host { host, has_stored_key: true, .. }
                 if !host.is_server && host.datacenter == *self.context.datacenter() =>
             {
-                lock(&keeper.completed).insert(fold_key(&host.node), number);
+                lock(&credentials.completed).insert(fold_key(&host.node), number);
                 HostResponse::Recorded
             }
             _ => HostResponse::UnknownKey,
@@ -149,9 +154,13 @@ impl Admissions {
 
     /// Answers from the secrets of this server, so that a change of keys can end while the primary datacenter is cut off. Those
     /// name the hosts that may have them, because the catalog here may lack a removal. Returns `None` if they are not enough.
-    fn answer_in_secondary(&self, keeper: &Keeper, request: &SecretsRequest) -> Option<HostResponse> {
+    fn answer_in_secondary(
+        &self,
+        credentials: &HostCredentials,
+        request: &SecretsRequest,
+    ) -> Option<HostResponse> {
         let (stored, catalog, key) =
-            (keeper.stored(), self.server.raft().catalog(), host_key_id(&request.key));
+            (credentials.stored(), self.server.raft().catalog(), host_key_id(&request.key));
         let own = stored
             .secrets
             .as_ref()
@@ -172,7 +181,7 @@ impl Admissions {
     /// Says how the host finds this server in gossip, and how far the keys have changed there.
     async fn add_own_pool(
         &self,
-        keeper: &Keeper,
+        credentials: &HostCredentials,
         request: &SecretsRequest,
         response: &mut SecretsResponse,
     ) -> Result<(), AnswerError> {
@@ -203,7 +212,7 @@ impl Admissions {
         response.datacenter = Some(identity.datacenter.clone());
         response.datacenter_id = self.server.raft().datacenter_id().filter(|_| is_neighbour);
         response.is_on_hold = self.context.is_on_hold();
-        let (target, step) = keeper.key_progress(kind);
+        let (target, step) = credentials.key_progress(kind);
         (response.member, response.step) =
             (member.map(Into::into), if target == *keys { step } else { KeyStep::Accept });
         // While a host has no key, `lictor keyring` changes the keys by gossip, so the stored ones may be outdated.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use super::join::failure;
-use lictor_admission::host::Keeper;
+use lictor_admission::host::HostCredentials;
 use lictor_api::http;
 use lictor_catalog::syntax::error_list;
 use lictor_cluster::join::JoinAddress;
@@ -18,7 +18,7 @@ pub async fn join(
     pool: &Pool,
     own: SocketAddr,
     text: &str,
-    keeper: Option<(&Keeper, Kind)>,
+    credentials: Option<(&HostCredentials, Kind)>,
 ) -> Result<(), String> {
     let fault = |fault: String| vec![format!("Failed to join {text}: {fault}")];
     let addresses = match text.parse::<JoinAddress>() {
@@ -32,8 +32,9 @@ pub async fn join(
         return Ok(());
     }
     let mut outcomes = pool.join(addresses.clone()).await;
-    if let Some((keeper, kind)) = keeper.filter(|_| outcomes.iter().all(|(_, outcome)| outcome.is_err()))
-        && keeper.find_server(addresses.iter().map(SocketAddr::ip).collect(), kind).await
+    if let Some((credentials, kind)) =
+        credentials.filter(|_| outcomes.iter().all(|(_, outcome)| outcome.is_err()))
+        && credentials.find_server(addresses.iter().map(SocketAddr::ip).collect(), kind).await
     {
         outcomes = pool.join(addresses).await;
     }

@@ -22,7 +22,7 @@ use super::{
     members::http_member,
 };
 use crate::{history::History, sockets::port_conflict};
-use lictor_admission::host::Keeper;
+use lictor_admission::host::HostCredentials;
 use lictor_api::http::{self, AgentEvent};
 use lictor_catalog::{Coordinate, NodeCoordinate, Text, Topic, Watcher, fold, syntax::format_duration};
 use lictor_cluster::{COMPATIBLE_VERSION, Cluster, Identity, join::JoinSettings, now, stored_datacenter_id};
@@ -46,7 +46,7 @@ pub struct Membership {
     pub(crate) leave_started: CancellationToken,
     /// Cancelled when the agent found no member to join and gave up.
     pub(crate) join_failed: CancellationToken,
-    /// See [`Keeper::may_join`]. `None` unless this agent was invited.
+    /// See [`HostCredentials::may_join`]. `None` unless this agent was invited.
     may_join: Option<CancellationToken>,
 }
 
@@ -95,7 +95,7 @@ pub fn start(
     identity: Arc<Identity>,
     settings: &Settings,
     data_dir: Option<&Path>,
-    keeper: Option<&Keeper>,
+    credentials: Option<&HostCredentials>,
     start_pool: &StartPool,
     stop: CancellationToken,
 ) -> Result<(Arc<Membership>, JoinHandle<EndReason>), String> {
@@ -111,8 +111,9 @@ pub fn start(
         let id = data_dir.and_then(stored_datacenter_id).map(|id| id.to_string());
         settings.node.tags.insert(gossip::DATACENTER_ID.into(), id.unwrap_or_default().into());
     }
-    let (pool, task) = start_pool(settings, keeper.and_then(|keeper| keeper.control(Kind::Lan)), stop)
-        .map_err(|error| explain_start_error(&error, "-bind, -serf-lan-bind or -serf-lan-port"))?;
+    let (pool, task) =
+        start_pool(settings, credentials.and_then(|credentials| credentials.control(Kind::Lan)), stop)
+            .map_err(|error| explain_start_error(&error, "-bind, -serf-lan-bind or -serf-lan-port"))?;
     let membership = Membership {
         identity,
         pool,
@@ -121,7 +122,7 @@ pub fn start(
         counters: MemberCounters::default(),
         leave_started: CancellationToken::new(),
         join_failed: CancellationToken::new(),
-        may_join: keeper.map(|keeper| keeper.may_join.clone()),
+        may_join: credentials.map(|credentials| credentials.may_join.clone()),
     };
     Ok((Arc::new(membership), task))
 }

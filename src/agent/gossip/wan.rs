@@ -26,7 +26,7 @@ use super::{
 };
 use lictor_admission::{
     decide::remove::{removed_datacenters, removed_server_names},
-    host::Keeper,
+    host::HostCredentials,
 };
 use lictor_catalog::{Catalog, Coordinate, Subscribe, Table, Text, Topic, Watcher, fold, wait_until};
 use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer, ServerView, problems::Code};
@@ -44,7 +44,7 @@ pub struct Wan {
     pub address: SocketAddr,
     pub pool: Pool,
     pub counters: MemberCounters,
-    /// See [`Keeper::may_join`]. `None` unless this server was invited.
+    /// See [`HostCredentials::may_join`]. `None` unless this server was invited.
     may_join: Option<CancellationToken>,
     /// Whether the service mesh is enabled, and `primary_datacenter` is set.
     has_mesh_primary: bool,
@@ -74,7 +74,7 @@ pub fn start(
     Settings { wan_pool, encryption, reloadable, mesh, .. }: &Settings,
     data_dir: Option<&Path>,
     datacenter_id: Option<Uuid>,
-    keeper: Option<&Keeper>,
+    credentials: Option<&HostCredentials>,
     stop: CancellationToken,
 ) -> Result<Option<Started>, String> {
     let Some(port) = identity.serf_wan_port.filter(|_| identity.server) else { return Ok(None) };
@@ -103,17 +103,18 @@ pub fn start(
     (settings.encryption.keyring, settings.journal) = (keyring, journal);
     let flags =
         "-serf-wan-bind or -serf-wan-port, or disable the gossip between datacenters with -serf-wan-port=-1";
-    let (pool, task) = match Pool::start(settings, keeper.and_then(|keeper| keeper.control(Kind::Wan)), stop)
-    {
-        // Earlier versions did not use this port, so several servers on one host may have the same.
-        Err(StartError::Bind(refusal)) if !has_joins && !is_shortage(&refusal.error) => {
-            let error = membership::explain_start_error(&refusal.into(), flags);
-            tracing::warn!(error, "this server runs without the gossip between datacenters");
-            return Ok(None);
-        }
-        started => started.map_err(|error| membership::explain_start_error(&error, flags))?,
-    };
-    let may_join = keeper.map(|keeper| keeper.may_join.clone());
+    let (pool, task) =
+        match Pool::start(settings, credentials.and_then(|credentials| credentials.control(Kind::Wan)), stop)
+        {
+            // Earlier versions did not use this port, so several servers on one host may have the same.
+            Err(StartError::Bind(refusal)) if !has_joins && !is_shortage(&refusal.error) => {
+                let error = membership::explain_start_error(&refusal.into(), flags);
+                tracing::warn!(error, "this server runs without the gossip between datacenters");
+                return Ok(None);
+            }
+            started => started.map_err(|error| membership::explain_start_error(&error, flags))?,
+        };
+    let may_join = credentials.map(|credentials| credentials.may_join.clone());
     let has_mesh_primary = mesh.is_enabled && !mesh.primary_datacenter.is_empty();
     let wan = Wan {
         identity,

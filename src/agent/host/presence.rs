@@ -46,7 +46,7 @@ impl Shared {
     /// Returns whether this host is expected until an operator removes it. Only the servers know whether a client agent
     /// is ephemeral.
     pub fn is_permanent(&self) -> bool {
-        let is_ephemeral = self.keeper.as_ref().and_then(|keeper| keeper.is_ephemeral());
+        let is_ephemeral = self.credentials.as_ref().and_then(|credentials| credentials.is_ephemeral());
         self.departure.is_configured && (self.cluster.identity().server || is_ephemeral == Some(false))
     }
 

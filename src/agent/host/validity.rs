@@ -9,9 +9,9 @@ use lictor_cluster::problems::Code;
 /// Lets a removed host leave, so that its name is free. It keeps running, because it may be the name server of its host.
 /// Other objections end the agent. Never returns on an invited host.
 pub async fn follow(shared: Arc<Shared>) {
-    let Some(keeper) = &shared.keeper else { return };
+    let Some(credentials) = &shared.credentials else { return };
     let job = shared.cluster.supervisor().job(Code::HostRemoved);
-    match keeper.objection.wait().await.clone() {
+    match credentials.objection.wait().await.clone() {
         Objection::Removed => {
             let row = Code::HostRemoved.row();
             tracing::error!("{}; {}", row.summary, row.advice);

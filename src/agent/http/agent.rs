@@ -99,13 +99,16 @@ impl Agent for Shared {
 
     fn join(&self, address: String, wan: bool) -> Pending<'_, Result<(), String>> {
         Box::pin(async move {
-            let keeper =
-                self.keeper.as_deref().map(|keeper| (keeper, if wan { Kind::Wan } else { Kind::Lan }));
+            let credentials = self
+                .credentials
+                .as_deref()
+                .map(|credentials| (credentials, if wan { Kind::Wan } else { Kind::Lan }));
             match &self.wan {
                 _ if !wan => {
-                    members::join(&self.membership.pool, self.membership.address(), &address, keeper).await
+                    members::join(&self.membership.pool, self.membership.address(), &address, credentials)
+                        .await
                 }
-                Some(wan) => members::join(&wan.pool, wan.address, &address, keeper).await,
+                Some(wan) => members::join(&wan.pool, wan.address, &address, credentials).await,
                 None => Err(NO_WAN.into()),
             }
         })

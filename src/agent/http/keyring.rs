@@ -35,11 +35,11 @@ impl Shared {
         scope: KeyScope,
     ) -> Result<Vec<Result<Report, String>>, String> {
         let operation = operation(requested)?;
-        if let Some((keeper, change)) =
-            self.keeper.as_ref().filter(|it| it.are_keys_managed()).zip(stored_change(&operation))
+        if let Some((credentials, change)) =
+            self.credentials.as_ref().filter(|it| it.are_keys_managed()).zip(stored_change(&operation))
         {
             let context = self.admission().ok_or("this agent stops")?;
-            let reports = change_keyring(&context, keeper, change, pools).await?;
+            let reports = change_keyring(&context, credentials, change, pools).await?;
             return Ok(reports.into_iter().map(Ok).collect());
         }
         let results = join_all(

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::{
     HostAgent, HostIdentity, KeyChange, Links, Policy, Secret, SecretsWrite, ServicesAuthority,
-    SharedSecrets, Token, checks::check_secret, secrets::twin_accessor,
+    SharedSecrets, Token, checks::check_secret, secrets::paired_accessor,
 };
 use crate::{
     Catalog, Mismatch, RecordKey, Text,
@@ -582,9 +582,9 @@ impl Write<'_> {
     pub(crate) fn remove_host(&mut self, datacenter: &str, node: &str, returns_use: bool) {
         for former in self.catalog.host_tokens(datacenter, node).cloned().collect::<Vec<_>>() {
             let Some(host) = former.host.as_deref() else { continue };
-            let twin = self.catalog.token(twin_accessor(former.accessor));
-            if twin.and_then(|twin| twin.host.as_ref()).is_some_and(|twin| twin.is_former) {
-                self.delete(RecordKey::AclTokens(twin_accessor(former.accessor)));
+            let paired = self.catalog.token(paired_accessor(former.accessor));
+            if paired.and_then(|paired| paired.host.as_ref()).is_some_and(|paired| paired.is_former) {
+                self.delete(RecordKey::AclTokens(paired_accessor(former.accessor)));
             }
             self.require_key_change(host);
             let invitation = self.catalog.invitation(host.invitation).cloned();

@@ -57,7 +57,7 @@ pub use records::{
     AuthMethod, BindingRule, Links, NodeIdentity, Policy, Role, Secret, ServiceIdentity, Token,
 };
 pub use refusal::AclRefusal;
-pub(crate) use secrets::twin_accessor;
+pub(crate) use secrets::paired_accessor;
 pub use secrets::{GossipKey, KeyChange, LockOut, Rotation, RotationStep, SecretsWrite, SharedSecrets};
 pub use services_authority::{ServicesAuthority, ServicesRoot};
 pub use templated::{PolicyTemplate, TemplatedPolicy};

@@ -361,7 +361,7 @@ impl Write<'_> {
                 former.host.as_deref().map(|host| HostIdentity { is_former: true, ..host.clone() }.into());
             let description = format!("{}, until the rotation ends", former.description).into();
             self.put(Token { secret: derive_secret(seed, former.accessor), ..former.clone() }, Some(&former));
-            self.put(Token { accessor: twin_accessor(former.accessor), host, description, ..former }, None);
+            self.put(Token { accessor: paired_accessor(former.accessor), host, description, ..former }, None);
         }
         let roots = self.catalog.ca_roots().into_iter().flat_map(|it| &it.roots);
         let token_seed = self.catalog.federation().map(|_| seed.clone());
@@ -388,7 +388,7 @@ impl SharedSecrets {
 
 /// Converts between the accessor ID of a host's token and that of the copy with its former secret. They are neighbours,
 /// so that other datacenters copy them together.
-pub(crate) fn twin_accessor(accessor: Uuid) -> Uuid {
+pub(crate) fn paired_accessor(accessor: Uuid) -> Uuid {
     Uuid::from_u128(accessor.as_u128() ^ 1)
 }
 

@@ -189,7 +189,7 @@ impl GlobalData {
     /// Returns what a catalog must delete and write, apart from the authority and the inheritance.
     pub(super) fn difference(&self, catalog: &Catalog) -> (Vec<RecordKey>, Vec<AnyRecord>) {
         let (mut deleted, mut records) = Export::from(self.acls.clone()).difference(ACLS, catalog);
-        // In a rotation, a host's token must give up its secret directly before its twin takes it.
+        // In a rotation, a host's token must give up its secret directly before the paired token takes it.
         records.sort_by_key(|record| match record {
             AnyRecord::AclTokens(token) => {
                 Some((token.accessor.as_u128() >> 1, token.host.as_ref().is_some_and(|host| host.is_former)))

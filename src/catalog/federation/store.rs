@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     AclId, AclRow, AgentsAuthority, Answer, AnyRecord, Catalog, Invitation, RecordKey, Rotation, Text, Token,
-    access::twin_accessor, command::write::Write,
+    access::paired_accessor, command::write::Write,
 };
 
 impl Catalog {
@@ -65,7 +65,7 @@ impl Write<'_> {
 
     fn store_token(&mut self, own: &Text, mut token: Arc<Token>) -> bool {
         if let Some(host) = token.host.as_ref().filter(|host| host.datacenter == *own && !host.is_removed) {
-            let accessor = if host.is_former { twin_accessor(token.accessor) } else { token.accessor };
+            let accessor = if host.is_former { paired_accessor(token.accessor) } else { token.accessor };
             if self.catalog.host_of(accessor).is_some_and(|stored| stored.is_removed) {
                 return true;
             }

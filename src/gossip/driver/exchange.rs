@@ -96,7 +96,7 @@ impl Driver {
         self.shared.traffic.streams_in.add(1);
         let (seal, traffic, chunks) =
             (Arc::clone(&self.seal), Arc::clone(&self.shared.traffic), Arc::clone(&self.served_chunks));
-        let visitors = self.shared.visitors.get().cloned();
+        let keyless_connections = self.shared.keyless_connections.get().cloned();
         let (incoming_sender, deadline) = (self.incoming_sender.clone(), self.stream_timeout);
         self.tasks.spawn_boxed(async move {
             let _permit = permit;
@@ -105,8 +105,9 @@ impl Driver {
                 let mut stream = Stream { tcp, seal, traffic, chunks };
                 let mut request = Direction::request();
                 let plain = match stream.read(&mut request, REQUEST_BYTES_MAX).await {
-                    Err(StreamError::Visit) => {
-                        let _is_closed = visitors.map(|visitors| visitors.try_send((stream.tcp, from)));
+                    Err(StreamError::Keyless) => {
+                        let _is_closed = keyless_connections
+                            .map(|keyless_connections| keyless_connections.try_send((stream.tcp, from)));
                         return Ok(());
                     }
                     plain => plain?,
@@ -134,7 +135,7 @@ impl Driver {
             }
         }
         match outcome {
-            Ok(()) | Err(StreamError::Closed | StreamError::Visit) => {}
+            Ok(()) | Err(StreamError::Closed | StreamError::Keyless) => {}
             Err(StreamError::Rejected(error)) => self.reject(error, from),
             Err(StreamError::Io(_)) => self.shared.traffic.streams_broken.add(1),
         }

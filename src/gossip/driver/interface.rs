@@ -110,7 +110,7 @@ pub(crate) struct Shared {
     pub traffic: Arc<Traffic>,
     pub supervisor: Supervisor,
     pub local: SocketAddr,
-    pub visitors: OnceLock<mpsc::Sender<(Stream, SocketAddr)>>,
+    pub keyless_connections: OnceLock<mpsc::Sender<(Stream, SocketAddr)>>,
 }
 
 /// Maximum number of events that a slow subscriber may be behind. Older events are lost, and the subscriber

@@ -59,7 +59,7 @@ use lictor_io::{
 };
 
 pub use self::{keys::load_keyring, socket::BindError};
-pub use stream::VISIT;
+pub use stream::KEYLESS;
 
 /// The problem of a member whose record cannot be verified.
 pub const MEMBER_NOT_VERIFIED: ProblemName = ProblemName("member_not_verified");
@@ -201,7 +201,7 @@ impl Driver {
         let (ended, ended_receiver) = watch::channel(None);
         let (admitted, is_admitted) = watch::channel(false);
         let shared = Arc::new(Shared {
-            visitors: Default::default(),
+            keyless_connections: Default::default(),
             admitted: is_admitted,
             events: broadcast::channel(EVENTS_MAX).0,
             members: members_receiver,

@@ -44,11 +44,11 @@ pub enum StreamError {
     #[error("the connection was closed without a response")]
     Closed,
     #[error("the connection is not one of gossip")]
-    Visit,
+    Keyless,
 }
 
-/// The first bytes of a connection for [`Pool::visitors`](crate::Pool::visitors). As a length, they would be too large.
-pub const VISIT: [u8; LENGTH_BYTES] = *b"host";
+/// The first bytes of a connection for [`Pool::keyless_connections`](crate::Pool::keyless_connections). As a length, they would be too large.
+pub const KEYLESS: [u8; LENGTH_BYTES] = *b"host";
 
 const LAST: u32 = 1 << 31;
 const LENGTH_BYTES: usize = 4;
@@ -91,8 +91,8 @@ impl Stream {
                 }
                 read => read?,
             };
-            if head == VISIT && taken.is_none() {
-                return Err(StreamError::Visit);
+            if head == KEYLESS && taken.is_none() {
+                return Err(StreamError::Keyless);
             }
             let head = u32::from_be_bytes(head);
             let (length, last) = ((head & !LAST) as usize, head & LAST != 0);

@@ -270,7 +270,7 @@ impl<'a> Reader<'a> {
         for endpoint in endpoints {
             let (number, at) = (endpoint.port.number, endpoint.reached_at);
             match selected.iter().find(|other| other.port.number == number) {
-                Some(twin) if twin.reached_at == at => {}
+                Some(same_port) if same_port.reached_at == at => {}
                 Some(_) => {
                     let label = ports::label(number, &format!("UDP_NAME={name}-udp"));
                     let what =

@@ -20,8 +20,8 @@ fn server_examines_only_the_hosts_of_its_datacenter() {
 }
 
 #[test]
-fn twin_is_a_living_member_with_the_same_name_at_another_address() {
-    for (status, address, node_id, is_twin) in [
+fn duplicate_is_a_living_member_with_the_same_name_at_another_address() {
+    for (status, address, node_id, is_duplicate) in [
         (Status::Alive, "10.0.0.2:8301", "own", true),
         (Status::Failed, "10.0.0.2:8301", "own", false),
         (Status::Alive, "10.0.0.1:8301", "own", false),
@@ -30,6 +30,10 @@ fn twin_is_a_living_member_with_the_same_name_at_another_address() {
         let members = Members::from_iter([member("ash", address, status, &[("id", node_id)])]);
         let situation = Situation { datacenter: &"dc1".into(), catalog: &hosts(), members: &members };
         let finding = situation.examine(&secret("ash"), [10, 0, 0, 1].into());
-        assert_eq!(matches!(finding, Finding::Twin { .. }), is_twin, "{status} {address} {node_id}");
+        assert_eq!(
+            matches!(finding, Finding::Duplicate { .. }),
+            is_duplicate,
+            "{status} {address} {node_id}"
+        );
     }
 }

@@ -39,7 +39,7 @@ fn answer(line: &str) -> Answer {
     let server = Evidence {
         from: key.map(|_| (([10, 0, 0, 1], 8300).into(), pool)),
         key: key.filter(|_| !has(line, "unproved")),
-        is_hearsay: has(line, "heard"),
+        has_unverified_address: has(line, "heard"),
         accessor: key,
         is_member: !has(line, "outside-gossip"),
         is_foreign: has(line, "foreign"),

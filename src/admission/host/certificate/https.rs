@@ -58,19 +58,19 @@ impl Source for Https {
     async fn request(context: &Context, former: Option<&CertificateInfo>) -> Result<Certificate, String> {
         wait_for_own_certificate(context).await;
         let identity = context.cluster.identity();
-        let keeper = context.keeper.as_ref().ok_or("tls.internal_rpc has no ca_file")?;
+        let credentials = context.credentials.as_ref().ok_or("tls.internal_rpc has no ca_file")?;
         let key = new_key()?;
         let (request, key) = (request_pem(&key, Vec::new())?, key_pem(&key)?);
         let request = HttpsRequest {
-            token: keeper.newest_token().unwrap_or_else(|| context.cluster.tokens().own()),
+            token: credentials.newest_token().unwrap_or_else(|| context.cluster.tokens().own()),
             node: identity.node_name.clone(),
             is_server: identity.server,
-            host_key: keeper.key.public().into(),
-            signature: keeper.key.sign(&statement(&request))?,
+            host_key: credentials.key.public().into(),
+            signature: credentials.key.sign(&statement(&request))?,
             request,
         };
         let accept = |signed: String| {
-            if !keeper.has_current_issuer(&first_certificate(&signed)?) {
+            if !credentials.has_current_issuer(&first_certificate(&signed)?) {
                 return Err("a server has another authority than this agent".to_string());
             }
             parse_new(key.clone() + &signed, former, HTTPS_CERTIFICATE_SECS)
@@ -110,12 +110,14 @@ impl Source for Https {
 
     async fn due(context: &Context, held: &Held) {
         let start = Instant::now();
-        let (Some(keeper), Some(key)) = (&context.keeper, context.tls.automatic().https) else { return };
+        let (Some(credentials), Some(key)) = (&context.credentials, context.tls.automatic().https) else {
+            return;
+        };
         let Ok(certificate) = key.end_entity_cert() else { return };
-        let (mut changes, has_address) = (keeper.changes(), has_address(certificate));
+        let (mut changes, has_address) = (credentials.changes(), has_address(certificate));
         // The agents that have joined together renew at different times.
         let end_secs = held.info.not_after + fastrand::i64(0..HTTPS_CERTIFICATE_SECS / 10);
-        let mut is_current = keeper.has_current_issuer(certificate);
+        let mut is_current = credentials.has_current_issuer(certificate);
         while is_current
             && (start.elapsed() < held.keep_time
                 || held.outlasts_clock(HTTPS_CERTIFICATE_SECS)
@@ -123,11 +125,11 @@ impl Source for Https {
             && (has_address || start.elapsed() < ADDRESS_PAUSE)
         {
             if timeout(SLOW, changes.changed()).await.is_ok() {
-                is_current = keeper.has_current_issuer(certificate);
+                is_current = credentials.has_current_issuer(certificate);
             }
         }
         if !is_current {
-            wait_for_turn(context, keeper).await;
+            wait_for_turn(context, credentials).await;
         }
     }
 

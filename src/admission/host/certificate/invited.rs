@@ -14,7 +14,7 @@ use crate::{
     authority::{HOST_CERTIFICATE_SECS, sign_host},
     context::Context,
     decide::sign::Claim,
-    host::keeper::Keeper,
+    host::credentials::HostCredentials,
 };
 use lictor_catalog::Subscribe;
 use lictor_cluster::{
@@ -53,11 +53,11 @@ impl Source for Invited {
 
     async fn request(context: &Context, former: Option<&CertificateInfo>) -> Result<Certificate, String> {
         let identity = context.cluster.identity();
-        let keeper = context.keeper.as_ref().ok_or("tls.internal_rpc has no ca_file")?;
-        let token = keeper.newest_token().unwrap_or_else(|| context.cluster.tokens().own());
-        let created = keeper.key.request()?;
+        let credentials = context.credentials.as_ref().ok_or("tls.internal_rpc has no ca_file")?;
+        let token = credentials.newest_token().unwrap_or_else(|| context.cluster.tokens().own());
+        let created = credentials.key.request()?;
         let accept = |signed: String| {
-            if !keeper.trusts_issuer(&first_certificate(&signed)?) {
+            if !credentials.trusts_issuer(&first_certificate(&signed)?) {
                 return Err("a server has an authority that a rotation has replaced".to_string());
             }
             parse_new(created.key.clone() + &signed, former, HOST_CERTIFICATE_SECS)
@@ -99,22 +99,22 @@ impl Source for Invited {
     }
 
     async fn due(context: &Context, held: &Held) {
-        let Some(keeper) = &context.keeper else { return sleep(held.keep_time).await };
-        let _is_still_current = timeout(held.keep_time, becomes_outdated(keeper)).await;
+        let Some(credentials) = &context.credentials else { return sleep(held.keep_time).await };
+        let _is_still_current = timeout(held.keep_time, becomes_outdated(credentials)).await;
         // The agents that have joined together renew at different times.
         let delay_secs = fastrand::i64(0..HOST_CERTIFICATE_SECS / 10);
-        let mut changes = keeper.changes();
-        let mut is_current = keeper.has_current_certificate();
+        let mut changes = credentials.changes();
+        let mut is_current = credentials.has_current_certificate();
         while is_current
             && (held.outlasts_clock(HOST_CERTIFICATE_SECS)
                 || !is_due(held.info.not_after + delay_secs, HOST_CERTIFICATE_SECS, now_secs()))
         {
             if timeout(CHECK_INTERVAL, changes.changed()).await.is_ok() {
-                is_current = keeper.has_current_certificate();
+                is_current = credentials.has_current_certificate();
             }
         }
         if !is_current {
-            wait_for_turn(context, keeper).await;
+            wait_for_turn(context, credentials).await;
         }
     }
 
@@ -126,10 +126,10 @@ impl Source for Invited {
 /// Completes when new secrets outdate the certificate. A host and the server that signs may both have missed a rotation.
 ///
 /// It never completes if the certificate is outdated already, because the same server may sign the next one.
-async fn becomes_outdated(keeper: &Keeper) {
-    let mut changes = keeper.changes();
-    while keeper.has_current_certificate() && changes.changed().await.is_ok() {
-        if !keeper.has_current_certificate() {
+async fn becomes_outdated(credentials: &HostCredentials) {
+    let mut changes = credentials.changes();
+    while credentials.has_current_certificate() && changes.changed().await.is_ok() {
+        if !credentials.has_current_certificate() {
             return;
         }
     }

@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     context::Context,
-    host::{keeper::Keeper, key_wait::WAIT_MAX},
+    host::{credentials::HostCredentials, key_wait::WAIT_MAX},
 };
 use lictor_catalog::RotationStep;
 use lictor_gossip::Kind;
@@ -14,12 +14,12 @@ use lictor_io::pace::STEADY;
 use lictor_rpc::KeyStep;
 
 /// Returns once this agent may replace a certificate of the former authority.
-pub(super) async fn wait_for_turn(context: &Context, keeper: &Keeper) {
-    if !context.is_in_fleet() || !is_key_spreading(keeper) {
+pub(super) async fn wait_for_turn(context: &Context, credentials: &HostCredentials) {
+    if !context.is_in_fleet() || !is_key_spreading(credentials) {
         return;
     }
     let key_is_used = async {
-        while is_key_spreading(keeper) {
+        while is_key_spreading(credentials) {
             sleep(STEADY).await;
         }
     };
@@ -27,9 +27,9 @@ pub(super) async fn wait_for_turn(context: &Context, keeper: &Keeper) {
     sleep(context.cluster.rpc().spread()).await;
 }
 
-fn is_key_spreading(keeper: &Keeper) -> bool {
-    let (keys, step) = keeper.key_progress(Kind::Lan);
-    keeper.stored().secrets.as_ref().is_some_and(|secrets| {
+fn is_key_spreading(credentials: &HostCredentials) -> bool {
+    let (keys, step) = credentials.key_progress(Kind::Lan);
+    credentials.stored().secrets.as_ref().is_some_and(|secrets| {
         let is_used = keys == secrets.lan_keys && step >= KeyStep::Use;
         secrets.are_managed && secrets.rotation.step == RotationStep::Replace && !is_used
     })

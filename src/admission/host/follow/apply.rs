@@ -42,8 +42,8 @@ const NEIGHBOURS_MAX: usize = 8;
 impl Follower {
     /// Changes the stored state, and passes the change on to TLS, the tokens and gossip.
     pub(super) async fn store(&mut self, change: impl FnOnce(&mut Stored)) {
-        let (context, keeper) = (&self.fetcher.context, &self.fetcher.keeper);
-        let (former, mut stored) = (keeper.stored(), Stored::clone(&keeper.stored()));
+        let (context, credentials) = (&self.fetcher.context, &self.fetcher.credentials);
+        let (former, mut stored) = (credentials.stored(), Stored::clone(&credentials.stored()));
         change(&mut stored);
         if stored == *former {
             return;
@@ -57,11 +57,11 @@ impl Follower {
             stored.refuse_removed_servers(&context.tls);
         }
         let is_control_new = control_inputs(&stored) != control_inputs(&former);
-        let former_controls = Vec::from_iter(self.pools.iter().map(|pool| keeper.control(pool.kind)));
-        keeper.stored.send_replace(stored.into());
-        keeper.apply_tokens(context.cluster.tokens());
+        let former_controls = Vec::from_iter(self.pools.iter().map(|pool| credentials.control(pool.kind)));
+        credentials.stored.send_replace(stored.into());
+        credentials.apply_tokens(context.cluster.tokens());
         for (pool, former) in self.pools.iter_mut().zip(former_controls).filter(|_| is_control_new) {
-            let current = keeper.control(pool.kind);
+            let current = credentials.control(pool.kind);
             let last =
                 former.filter(|_| current.is_none()).map(|former| Control { is_required: false, ..former });
             let spread = SPREAD_PER_MEMBER * context.cluster.member_count() as u32;
@@ -72,14 +72,14 @@ impl Follower {
 
     /// Takes the steps that are due, saves the state, and announces it.
     pub(super) async fn apply(&mut self) {
-        let (context, keeper) = (self.fetcher.context.clone(), self.fetcher.keeper.clone());
-        let (stored, is_server) = (keeper.stored(), context.cluster.identity().server);
+        let (context, credentials) = (self.fetcher.context.clone(), self.fetcher.credentials.clone());
+        let (stored, is_server) = (credentials.stored(), context.cluster.identity().server);
         let Some(secrets) = &stored.secrets else { return self.save().await };
         let number_in = |kind| if kind == Kind::Lan { secrets.number } else { wan_number(secrets) };
         let fetched = self.search.fetched;
         for pool in &mut self.pools {
             if pool.proves_until.take_if(|until| *until <= now()).is_some() {
-                pool.pool.set_control(keeper.control(pool.kind)).await;
+                pool.pool.set_control(credentials.control(pool.kind)).await;
             }
             let number = fetched.filter(|_| pool.kind == Kind::Wan).unwrap_or(number_in(pool.kind));
             let announced = pool
@@ -92,9 +92,9 @@ impl Follower {
             pool.steps.advance(&pool.pool, is_server, &|| entitled_hosts(&context, kind, secrets)).await;
             if pool.steps.waits_for_hosts() {
                 // No client agent can complete its step meanwhile.
-                *lock(&keeper.patience) = Patience::default();
+                *lock(&credentials.patience) = Patience::default();
             }
-            lock(&keeper.pools)[pool.kind as usize] =
+            lock(&credentials.pools)[pool.kind as usize] =
                 (pool.steps.target.clone(), pool.steps.step.unwrap_or_default());
         }
 
@@ -167,13 +167,13 @@ impl Follower {
 
     /// Returns whether this agent has completed the current step of a rotation. It verifies a signature.
     fn has_followed(&self, secrets: &HostSecrets) -> bool {
-        let Fetcher { context, keeper, .. } = &self.fetcher;
-        let (stored, rotation) = (keeper.stored(), &secrets.rotation);
+        let Fetcher { context, credentials, .. } = &self.fetcher;
+        let (stored, rotation) = (credentials.stored(), &secrets.rotation);
         let has_mesh = context.cluster.is_mesh_enabled();
         Arc::ptr_eq(&stored, &self.saved)
             && stored.token == secrets.token
             && self.has_credential
-            && keeper.has_current_certificate()
+            && credentials.has_current_certificate()
             && (rotation.step != RotationStep::Replace || !context.settings.has_former_leaf(rotation))
             && context
                 .cluster
@@ -183,15 +183,15 @@ impl Follower {
 
     /// Saves the state in the background, because the keys must also change while the disk hangs.
     pub(super) async fn save(&mut self) {
-        let keeper = self.fetcher.keeper.clone();
-        let current = keeper.stored();
+        let credentials = self.fetcher.credentials.clone();
+        let current = credentials.stored();
         if Arc::ptr_eq(&current, &self.saved) {
             return;
         }
         let saved = self.saved.clone();
         let (stored, mut write) = self.saving.take().unwrap_or_else(|| {
             let content = current.clone();
-            let write = spawn_blocking(move || keeper.files.write(&content, &saved));
+            let write = spawn_blocking(move || credentials.files.write(&content, &saved));
             (current, spawn(async { write.await.map_err(|error| error.to_string()).flatten() }))
         });
         let Ok(written) = timeout(SAVE_WAIT, &mut write).await else {
@@ -209,7 +209,7 @@ impl Follower {
 
     /// Stores where this host can find the servers after a restart. A list changes only if it lacks a current address.
     pub(super) async fn remember_addresses(&mut self) {
-        let stored = self.fetcher.keeper.stored();
+        let stored = self.fetcher.credentials.stored();
         let servers = BTreeSet::from_iter(self.fetcher.context.cluster.rpc().addresses());
         if self.is_accepted() && !servers.is_subset(&stored.servers) {
             self.store(|stored| stored.servers = servers).await;
@@ -231,7 +231,7 @@ impl Follower {
 
     /// Forgets the reinstated servers that the catalog no longer has as removed, so that a later removal counts again.
     pub(super) async fn forget_reinstated(&mut self) {
-        if self.fetcher.keeper.stored().reinstated_keys.is_empty() || self.is_lost() {
+        if self.fetcher.credentials.stored().reinstated_keys.is_empty() || self.is_lost() {
             return;
         }
         let Some(catalog) = self.fetcher.context.cluster.raft().map(|raft| raft.catalog()) else { return };

@@ -23,8 +23,8 @@ use tokio::{
 
 use super::{
     belief::Answer,
+    credentials::{Hint, HostCredentials},
     fetch::{Candidate, Fetcher, Joins, choose},
-    keeper::{Hint, Keeper},
     steps::Steps,
     stored::Stored,
 };
@@ -44,7 +44,7 @@ struct Follower {
     fetcher: Fetcher,
     /// The pool of the datacenter comes first.
     pools: Vec<FollowedPool>,
-    /// The content of the file. It differs from that of the keeper until it is saved.
+    /// The content of the file. It differs from that of the credentials until it is saved.
     saved: Arc<Stored>,
     /// The state that is being saved, and the result of that.
     saving: Option<(Arc<Stored>, Write)>,
@@ -106,7 +106,7 @@ const UNREADABLE_PAUSE: Duration = Duration::from_secs(30);
 const GOSSIP_WAIT: Duration = Duration::from_secs(1);
 
 /// Never returns.
-pub async fn follow(context: Arc<Context>, keeper: Arc<Keeper>, joins: Joins) {
+pub async fn follow(context: Arc<Context>, credentials: Arc<HostCredentials>, joins: Joins) {
     let rejections = watch::Sender::new(());
     let pool = context.pool.clone();
     // Thousands of light hosts share a core in `benches/fleet`, so they skip most of their idle rounds.
@@ -115,7 +115,7 @@ pub async fn follow(context: Arc<Context>, keeper: Arc<Keeper>, joins: Joins) {
     let mut driver = context.driver("following the servers").every(period).resting(PAUSE);
     driver = driver
         .on_change(pool.members())
-        .on_change(keeper.hints.subscribe())
+        .on_change(credentials.hints.subscribe())
         .on_change(rejections.subscribe());
     driver = driver.on(move || {
         let mut events = pool.events();
@@ -126,8 +126,14 @@ pub async fn follow(context: Arc<Context>, keeper: Arc<Keeper>, joins: Joins) {
     }
     let servers = context.cluster.server_view();
     let first_peers = context.cluster.raft().map(|raft| raft.peers()).unwrap_or_default();
-    let fetcher =
-        Fetcher { context: context.clone(), keeper, joins, first_peers, servers, primary_named_at: None };
+    let fetcher = Fetcher {
+        context: context.clone(),
+        credentials,
+        joins,
+        first_peers,
+        servers,
+        primary_named_at: None,
+    };
     let mut follower = Follower::new(fetcher.clone(), rejections.subscribe());
     let reports = report::report(fetcher, follower.completed.subscribe());
     let pass_rejections = async {
@@ -147,7 +153,7 @@ pub async fn follow(context: Arc<Context>, keeper: Arc<Keeper>, joins: Joins) {
 
 impl Follower {
     fn new(fetcher: Fetcher, rejections: watch::Receiver<()>) -> Follower {
-        let (context, stored) = (&fetcher.context, fetcher.keeper.stored());
+        let (context, stored) = (&fetcher.context, fetcher.credentials.stored());
         context
             .cluster
             .token_resolver()
@@ -174,7 +180,9 @@ impl Follower {
         });
         Follower {
             pools: pools.collect(),
-            has_credential: stored.fetched().is_some_and(|own| fetcher.keeper.is_credential_current(own)),
+            has_credential: stored
+                .fetched()
+                .is_some_and(|own| fetcher.credentials.is_credential_current(own)),
             completed: watch::Sender::new(None),
             saved: stored.clone(),
             saving: None,
@@ -198,8 +206,8 @@ impl Follower {
 
     async fn run_round(&mut self) -> Run {
         self.follow_removals().await;
-        if !self.fetcher.keeper.hints.borrow().is_empty() {
-            for hint in self.fetcher.keeper.hints.send_replace(Vec::new()) {
+        if !self.fetcher.credentials.hints.borrow().is_empty() {
+            for hint in self.fetcher.credentials.hints.send_replace(Vec::new()) {
                 self.follow_hint(hint).await;
             }
         }
@@ -214,7 +222,7 @@ impl Follower {
 
     /// Returns whether this agent has the announced secrets, and has completed their steps.
     fn is_idle(&self) -> bool {
-        let stored = self.fetcher.keeper.stored();
+        let stored = self.fetcher.credentials.stored();
         let settled = stored.secrets.as_ref().filter(|secrets| !self.has_open_step(secrets));
         settled.is_some_and(|secrets| secrets.number >= self.announced.0)
             && self.search_at.is_none()
@@ -231,7 +239,7 @@ impl Follower {
         heard: &[Candidate],
     ) -> Vec<Answer> {
         let fetcher = self.fetcher.clone();
-        let former = fetcher.keeper.stored();
+        let former = fetcher.credentials.stored();
         let mut fetch = pin!(fetcher.fetch(request, asks_all, further, heard));
         let (answers, late) = loop {
             match timeout(QUICK, &mut fetch).await {
@@ -248,7 +256,7 @@ impl Follower {
     }
 
     async fn fetch_if_needed(&mut self) {
-        let stored = self.fetcher.keeper.stored();
+        let stored = self.fetcher.credentials.stored();
         let (own, announced) = (stored.secrets.as_ref(), self.announced_number());
         if let Some(number) = announced.filter(|number| *number > self.announced.0) {
             let cluster = &self.fetcher.context.cluster;
@@ -338,7 +346,7 @@ impl Follower {
 
     /// Returns the description of this agent if the servers have another one.
     fn unreported(&self) -> Option<HostAgent> {
-        let (own, stored) = (self.fetcher.keeper.agent(), self.fetcher.keeper.stored());
+        let (own, stored) = (self.fetcher.credentials.agent(), self.fetcher.credentials.stored());
         let known = stored.secrets.as_ref().and_then(|secrets| secrets.agent.clone());
         (known.map(|known| HostAgent { key_since: 0, key_index: 0, ..known }).as_ref() != Some(&own))
             .then_some(own)
@@ -361,7 +369,7 @@ impl Follower {
             self.fetcher.primary_named_at = Some(now().into());
         }
         let answers = self.ask(&self.request(false), true, &further, &[]).await;
-        let chosen = choose(&self.fetcher.keeper.stored(), &answers).ok();
+        let chosen = choose(&self.fetcher.credentials.stored(), &answers).ok();
         let Some((response, from)) =
             chosen.filter(|(_, from)| from.is_some_and(|from| further.contains(&from)))
         else {
@@ -389,7 +397,7 @@ impl Follower {
     }
 
     fn request(&self, reports: bool) -> SecretsRequest {
-        let own = self.fetcher.keeper.stored().secrets.as_ref().map_or(0, |secrets| secrets.number);
+        let own = self.fetcher.credentials.stored().secrets.as_ref().map_or(0, |secrets| secrets.number);
         SecretsRequest {
             agent: if reports { self.unreported() } else { None },
             number: own.max(self.announced_number().unwrap_or(0)),
@@ -412,7 +420,7 @@ impl Follower {
         let needs_credential = request.needs_credential || !heard.is_empty();
         let request = SecretsRequest { needs_credential, ..request.clone() };
         let answers = self.ask(&request, is_lost, further, &heard).await;
-        let chosen = choose(&self.fetcher.keeper.stored(), &answers);
+        let chosen = choose(&self.fetcher.credentials.stored(), &answers);
         match &chosen {
             Ok((response, from)) => {
                 self.logged.clear();
@@ -435,14 +443,14 @@ impl Follower {
         }
         self.search_at = Some(now() + self.fetcher.context.cluster.rpc().retry_pause(self.attempts));
         (self.asked_at, self.attempts) = (Some(now()), self.attempts.saturating_add(1));
-        self.fetcher.keeper.may_join.cancel();
+        self.fetcher.credentials.may_join.cancel();
         chosen.map(drop)
     }
 
     /// Uses the secrets in an answer. An agent that was lost then joins the server that has sent them.
     async fn adopt(&mut self, response: SecretsResponse, from: Option<Candidate>, is_lost: bool) {
-        let (context, keeper) = (self.fetcher.context.clone(), self.fetcher.keeper.clone());
-        let (former, mut secrets) = (keeper.stored(), response.secrets);
+        let (context, credentials) = (self.fetcher.context.clone(), self.fetcher.credentials.clone());
+        let (former, mut secrets) = (credentials.stored(), response.secrets);
         if let Some(former) = former.secrets.as_ref().filter(|_| secrets.credential.is_empty()) {
             secrets.credential.clone_from(&former.credential);
         }
@@ -454,7 +462,7 @@ impl Follower {
         } else {
             self.search.fetched = None;
         }
-        self.has_credential = keeper.is_credential_current(&secrets);
+        self.has_credential = credentials.is_credential_current(&secrets);
         for pool in &mut self.pools {
             let (keys, is_shared) =
                 (keys_of(&secrets, pool.kind), from.is_some_and(|(_, kind)| kind == pool.kind));
@@ -470,7 +478,7 @@ impl Follower {
         let is_new = former.secrets.as_ref().is_none_or(|former| former.number != secrets.number);
         if is_new {
             self.attempts = 0;
-            lock(&keeper.completed).retain(|_, number| *number >= secrets.number);
+            lock(&credentials.completed).retain(|_, number| *number >= secrets.number);
             if secrets.rotation.number > 0
                 && former.secrets.as_ref().is_some_and(|it| it.rotation != secrets.rotation)
             {
@@ -495,7 +503,7 @@ impl Follower {
     /// Joins a server of this datacenter that has the same secrets. A wiped server may know no member of its LAN pool,
     /// and the response of the primary datacenter has only a WAN address.
     async fn join_neighbour(&mut self, mut answers: Vec<Answer>) {
-        let stored = self.fetcher.keeper.stored();
+        let stored = self.fetcher.credentials.stored();
         answers.retain(|answer| {
             answer.is_no_news(&stored) && answer.is_known(&stored) && !answer.server.is_foreign
         });
@@ -507,7 +515,8 @@ impl Follower {
     /// Joins a server that has sent secrets, unless it is alive in the pool.
     async fn join(&mut self, kind: Kind, member: Option<SocketAddr>) {
         let pool = self.pools.iter().find(|pool| pool.kind == kind);
-        let Some((pool, member)) = pool.zip(member).filter(|_| self.fetcher.keeper.may_join.is_cancelled())
+        let Some((pool, member)) =
+            pool.zip(member).filter(|_| self.fetcher.credentials.may_join.is_cancelled())
         else {
             return;
         };

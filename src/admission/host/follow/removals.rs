@@ -41,7 +41,7 @@ const LISTS_MAX: usize = 8;
 impl Follower {
     /// Returns the living servers whose lists this client agent lacks, by their digests.
     pub(super) fn servers_with_new_digests(&self) -> BTreeMap<Text, Vec<SocketAddr>> {
-        let own = digest(&self.fetcher.keeper.stored().removed_servers);
+        let own = digest(&self.fetcher.credentials.stored().removed_servers);
         let is_new = |digest: &&Text| **digest != own && !self.digests.known.contains(*digest);
         let mut by_digest = BTreeMap::<_, Vec<_>>::new();
         for server in
@@ -67,7 +67,7 @@ impl Follower {
     }
 
     pub(super) fn leave_pending(&mut self, request: BoxFuture<'static, Answer>) {
-        let former = self.fetcher.keeper.stored();
+        let former = self.fetcher.credentials.stored();
         self.pending.spawn_boxed(async { (former, request.await) });
     }
 
@@ -124,15 +124,15 @@ impl Follower {
         // The only member of a pool is never accepted, and has no server to ask.
         (is_in_doubt
             && !self.fetcher.own_servers().is_empty()
-            && !self.fetcher.keeper.objection.initialized())
+            && !self.fetcher.credentials.objection.initialized())
         .then(|| Inquiry { token: cluster.tokens().own(), node_id, address })
     }
 
     /// Publishes an objection. That of one server is enough, because the others may not know its reason yet.
     pub(super) fn adopt_validity(&self, answers: &[Answer]) {
-        let keeper = &self.fetcher.keeper;
+        let credentials = &self.fetcher.credentials;
         let believed =
-            answers.iter().filter(|answer| believe(&keeper.stored(), answer, Claim::Validity).is_ok());
+            answers.iter().filter(|answer| believe(&credentials.stored(), answer, Claim::Validity).is_ok());
         let validity = believed
             .filter_map(|answer| answer.status.validity)
             .min_by_key(|validity| *validity == HostValidity::Good);
@@ -140,7 +140,7 @@ impl Follower {
             matches!(*self.fetcher.context.pool.ended().borrow(), Some(EndReason::Conflict(_)));
         let objection = match validity {
             Some(HostValidity::Removed) => {
-                keeper.removed.cancel();
+                credentials.removed.cancel();
                 Objection::Removed
             }
             Some(HostValidity::Copy { original }) => {
@@ -149,6 +149,6 @@ impl Follower {
             Some(HostValidity::Good) if has_conflict => Objection::LostGossip,
             Some(HostValidity::Good) | None => return,
         };
-        let _first_one_counts = keeper.objection.set(objection);
+        let _first_one_counts = credentials.objection.set(objection);
     }
 }

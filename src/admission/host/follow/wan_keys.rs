@@ -47,7 +47,7 @@ impl Follower {
 
         let servers = self.fetcher.context.primary_servers();
         let announced = servers.iter().filter_map(|server| Some(Progress::of(server)?.number)).max();
-        let copied = self.fetcher.keeper.stored().fetched().map(wan_number);
+        let copied = self.fetcher.credentials.stored().fetched().map(wan_number);
         if !servers.is_empty() && announced <= copied.max(self.search.fetched) {
             self.search.attempts = 0;
             self.search.next_at = None;
@@ -70,7 +70,7 @@ impl Follower {
     }
 
     async fn adopt_wan_keys(&mut self, answers: &[Answer]) -> bool {
-        let Ok((response, _)) = choose(&self.fetcher.keeper.stored(), answers) else { return false };
+        let Ok((response, _)) = choose(&self.fetcher.credentials.stored(), answers) else { return false };
         let Some(pool) = self.pools.iter_mut().find(|pool| pool.kind == Kind::Wan) else { return false };
         let keys = response.secrets.wan_keys;
         if keys != pool.steps.target {

@@ -47,7 +47,7 @@ async fn roots(call: Call) -> Outcome {
 }
 
 async fn create_root(call: &Call) -> Result<(), HttpError> {
-    if call.api.agent.admission().is_none_or(|context| context.keeper.is_none()) {
+    if call.api.agent.admission().is_none_or(|context| context.credentials.is_none()) {
         return Err(HttpError::bad(
             "these servers were secured by hand, so `lictor rotate` could not replace a leaked key; expected servers from `lictor init`",
         ));

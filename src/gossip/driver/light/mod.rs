@@ -113,7 +113,7 @@ impl LightPools {
             traffic: Arc::default(),
             supervisor: Default::default(),
             local: bind,
-            visitors: Default::default(),
+            keyless_connections: Default::default(),
         });
         let id = Id::new(key(&node.name), node.advertise, unix_millis());
         let endpoint = Arc::new(Endpoint {
@@ -297,8 +297,8 @@ impl LightPools {
         let mut stream = endpoint.stream(tcp);
         let mut direction = Direction::request();
         let request = match stream.read(&mut direction, REQUEST_BYTES_MAX).await {
-            Err(StreamError::Visit) => {
-                return endpoint.shared.visitors.get()?.try_send((stream.tcp, from)).ok();
+            Err(StreamError::Keyless) => {
+                return endpoint.shared.keyless_connections.get()?.try_send((stream.tcp, from)).ok();
             }
             plain => wire::decode(&plain.ok()?).ok()?,
         };

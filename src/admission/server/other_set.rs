@@ -9,11 +9,11 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use super::{missing_hosts::missing, primary_rivals::RIVAL_TAG};
+use super::{missing_hosts::missing, other_primary_set::OTHER_SET_TAG};
 use crate::{
     context::{Context, HOLD_TAG},
-    gossip_port::Visitor,
-    host::Keeper,
+    gossip_port::KeylessCaller,
+    host::HostCredentials,
     restore::{
         ORIGINAL_FILE, Original, TAKE_OVER_FILE,
         search::{Leader, Search, trusting},
@@ -32,22 +32,22 @@ use lictor_raft::Raft;
 
 struct Watch {
     context: Arc<Context>,
-    keeper: Arc<Keeper>,
+    credentials: Arc<HostCredentials>,
     raft: Raft,
     data_dir: PathBuf,
     /// The servers that wrote the backup of this one. Empty unless this server was restored.
     original: Original,
     /// The servers of other sets that had a leader in the last round.
-    rivals: BTreeMap<SocketAddr, Leader>,
+    other_servers: BTreeMap<SocketAddr, Leader>,
     two_sets: Job,
     on_hold: Job,
     has_tag: bool,
-    /// The value of [`RIVAL_TAG`].
-    announced_rival: Option<SocketAddr>,
+    /// The value of [`OTHER_SET_TAG`].
+    announced_server: Option<SocketAddr>,
 }
 
 /// Watches for other sets of servers. It finds none while this is a secondary datacenter.
-pub async fn watch(context: Arc<Context>, keeper: Arc<Keeper>, raft: Raft) {
+pub async fn watch(context: Arc<Context>, credentials: Arc<HostCredentials>, raft: Raft) {
     let Some(data_dir) = context.data_dir.clone() else { return };
     let warn = |error: &String| tracing::warn!(error, "cannot read from which servers this one was restored");
     let original = atomic_file::read_json(&data_dir.join(ORIGINAL_FILE)).inspect_err(warn);
@@ -57,11 +57,11 @@ pub async fn watch(context: Arc<Context>, keeper: Arc<Keeper>, raft: Raft) {
         two_sets: context.cluster.supervisor().job(Code::TwoSetsOfServers),
         on_hold: context.cluster.supervisor().job(Code::RestoreOnHold),
         original: original.ok().flatten().unwrap_or_default(),
-        rivals: BTreeMap::new(),
+        other_servers: BTreeMap::new(),
         has_tag: false,
-        announced_rival: None,
+        announced_server: None,
         context,
-        keeper,
+        credentials,
         raft,
         data_dir,
     };
@@ -71,24 +71,29 @@ pub async fn watch(context: Arc<Context>, keeper: Arc<Keeper>, raft: Raft) {
 
 impl Watch {
     async fn run_round(&mut self) {
-        self.rivals = self.find_rivals().await.unwrap_or_default();
-        let addresses = Vec::from_iter(self.rivals.keys().map(|server| server.ip().to_string())).join(", ");
+        self.other_servers = self.find_other_servers().await.unwrap_or_default();
+        let addresses =
+            Vec::from_iter(self.other_servers.keys().map(|server| server.ip().to_string())).join(", ");
         self.two_sets.report(&if addresses.is_empty() {
             Ok(())
         } else {
             Err(format!("it answers at {addresses}"))
         });
         self.two_sets.escalate();
-        self.keeper.sees_rival.store(!self.rivals.is_empty(), Relaxed);
-        self.announce_rival().await;
+        self.credentials.sees_other_set.store(!self.other_servers.is_empty(), Relaxed);
+        self.announce_other_set().await;
 
         // The original has another ID if it was restored in place since the backup.
         let Original { datacenter_id, servers, seen_at } = &mut self.original;
         let is_original = |(server, leader): &(&SocketAddr, &Leader)| {
             servers.contains(server) || Some(**leader) == datacenter_id.map(Leader::Of)
         };
-        let found =
-            self.rivals.iter().find(is_original).map(|(server, _)| *server).filter(|_| seen_at.is_none());
+        let found = self
+            .other_servers
+            .iter()
+            .find(is_original)
+            .map(|(server, _)| *server)
+            .filter(|_| seen_at.is_none());
         *seen_at = found.or(*seen_at);
         self.announce_hold().await;
         if found.is_some() {
@@ -101,19 +106,19 @@ impl Watch {
     }
 
     /// Returns the servers of other sets that have a leader. `None` if there is no address to ask, or no own leader.
-    async fn find_rivals(&self) -> Option<BTreeMap<SocketAddr, Leader>> {
-        let Watch { context, keeper, raft, .. } = self;
+    async fn find_other_servers(&self) -> Option<BTreeMap<SocketAddr, Leader>> {
+        let Watch { context, credentials, raft, .. } = self;
         if !context.is_in_primary() {
             return None;
         }
-        let mut servers = BTreeSet::from_iter(std::mem::take(&mut *lock(&keeper.rivals)));
-        servers.extend(self.rivals.keys().chain(&self.original.servers));
+        let mut servers = BTreeSet::from_iter(std::mem::take(&mut *lock(&credentials.other_servers)));
+        servers.extend(self.other_servers.keys().chain(&self.original.servers));
         let hosts = if raft.is_leader() { missing(context, &raft.catalog()) } else { Vec::new() };
         if servers.is_empty() && hosts.is_empty() || raft.leader().is_none() {
             return None;
         }
         let search = Search {
-            visitor: Visitor::of_agent(context, keeper),
+            caller: KeylessCaller::of_agent(context, credentials),
             tls: trusting(raft.catalog().agents_authority()?).ok()?,
             server_name: context.cluster.rpc().connector().tls.as_ref()?.server_name(),
             server_port: Some(context.cluster.identity().server_port),
@@ -125,14 +130,14 @@ impl Watch {
     }
 
     /// Names one server of another set to the other datacenters.
-    async fn announce_rival(&mut self) {
-        let rival = self.rivals.keys().next().copied();
-        if rival != self.announced_rival
+    async fn announce_other_set(&mut self) {
+        let other_server = self.other_servers.keys().next().copied();
+        if other_server != self.announced_server
             && let Some(pool) = &self.context.wan_pool
-            && pool.set_tag(RIVAL_TAG.into(), rival.map(|server| server.to_string().into())).await
+            && pool.set_tag(OTHER_SET_TAG.into(), other_server.map(|server| server.to_string().into())).await
                 == Ok(Ok(()))
         {
-            self.announced_rival = rival;
+            self.announced_server = other_server;
         }
     }
 

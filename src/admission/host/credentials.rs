@@ -37,7 +37,7 @@ use lictor_io::{
 };
 use lictor_rpc::{HostSecrets, KeyStep};
 
-pub struct Keeper {
+pub struct HostCredentials {
     identity: Arc<Identity>,
     tls: Arc<Tls>,
     pub(crate) key: Arc<HostKey>,
@@ -54,9 +54,9 @@ pub struct Keeper {
     pub(super) heard: Mutex<Vec<(SocketAddr, Kind)>>,
     /// The addresses from which servers have asked this leader for its datacenter ID, or have called this server of a
     /// secondary datacenter. The newest comes first.
-    pub(crate) rivals: Mutex<Vec<SocketAddr>>,
+    pub(crate) other_servers: Mutex<Vec<SocketAddr>>,
     /// Whether this server of the primary datacenter sees another set with a leader.
-    pub(crate) sees_rival: AtomicBool,
+    pub(crate) sees_other_set: AtomicBool,
     /// The last version of the secrets that each client agent has reported to this server as completed.
     pub(crate) completed: Mutex<BTreeMap<Key, u64>>,
     pub(crate) patience: Mutex<Patience>,
@@ -85,14 +85,14 @@ const HEARD_MAX: usize = 4;
 
 const HINT_WAIT: Duration = Duration::from_secs(8);
 
-impl Keeper {
+impl HostCredentials {
     /// Loads the key and the secrets, and makes `tls` trust the current authorities. A host of 0.1.0 gets its key now.
     /// Returns `None` unless the agent was invited.
     pub fn open(
         identity: &Arc<Identity>,
         tls: &Arc<Tls>,
         data_dir: Option<&Path>,
-    ) -> Result<Option<Arc<Keeper>>, String> {
+    ) -> Result<Option<Arc<HostCredentials>>, String> {
         let settings = tls.current().settings().clone();
         let (true, Some(files)) = (settings.auto_encrypt.is_invited, settings.internal_rpc.authorities)
         else {
@@ -115,7 +115,7 @@ impl Keeper {
         if stored.secrets.is_some() {
             may_join.cancel();
         }
-        Ok(Some(Arc::new(Keeper {
+        Ok(Some(Arc::new(HostCredentials {
             identity: identity.clone(),
             tls: tls.clone(),
             key: key.into(),
@@ -126,8 +126,8 @@ impl Keeper {
             parsed_certificate: Mutex::default(),
             displaced: Arc::default(),
             heard: Mutex::default(),
-            rivals: Mutex::default(),
-            sees_rival: AtomicBool::default(),
+            other_servers: Mutex::default(),
+            sees_other_set: AtomicBool::default(),
             completed: Mutex::default(),
             patience: Mutex::default(),
             hints: watch::Sender::default(),
@@ -151,12 +151,12 @@ impl Keeper {
         heard.push(server);
     }
 
-    /// Notes where a server of another set may be, with the limits of [`Keeper::hear_of`].
-    pub(crate) fn hear_of_rival(&self, server: SocketAddr) {
-        let mut rivals = lock(&self.rivals);
-        rivals.retain(|other| other.ip() != server.ip());
-        rivals.insert(0, server);
-        rivals.truncate(HEARD_MAX);
+    /// Notes where a server of another set may be, with the limits of [`HostCredentials::hear_of`].
+    pub(crate) fn hear_of_other_set(&self, server: SocketAddr) {
+        let mut other_servers = lock(&self.other_servers);
+        other_servers.retain(|other| other.ip() != server.ip());
+        other_servers.insert(0, server);
+        other_servers.truncate(HEARD_MAX);
     }
 
     /// Returns whether `lictor rejoin` has moved this host away from the agent at this address.
