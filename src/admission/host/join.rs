@@ -8,12 +8,12 @@ use std::{
     time::Duration,
 };
 
-use rustls::{DEFAULT_VERSIONS, RootCertStore, pki_types::CertificateDer};
+use rustls::{DEFAULT_VERSIONS, pki_types::CertificateDer};
 use tokio::time::Instant;
 
 use crate::{InvitationLine, authority::certificate_pem};
 use lictor_io::{
-    net::tls::{TrustedServers, client_config, provider},
+    net::tls::{TrustedServers, client_config, provider, trust_store},
     pace::{STEADY, wait_until},
 };
 use lictor_rpc::{HostAction, HostRequest, HostResponse, Unanswered, Wait, ask_any};
@@ -49,8 +49,7 @@ pub async fn send_until(
             _ => None,
         };
         let named = named.ok_or(OTHER_AUTHORITY).inspect_err(|_| has_false_server.set(true))?;
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(named.iter().map(|der| CertificateDer::from(&der[..])));
+        let roots = trust_store(named.iter().map(|der| CertificateDer::from(&der[..])));
         let was_unsure = is_unsure.replace(true);
         Ok(match exchange(line, server, TrustedServers::Of(roots.into()), action.clone()).await? {
             HostResponse::Refused(text) => Err(JoinError { text, is_unsure: false, is_final: true }),

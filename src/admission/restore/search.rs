@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures_util::StreamExt;
-use rustls::{ClientConfig, DEFAULT_VERSIONS, RootCertStore};
+use rustls::{ClientConfig, DEFAULT_VERSIONS};
 use uuid::Uuid;
 
 use super::Original;
@@ -18,7 +18,7 @@ use crate::{
 use lictor_catalog::{AgentsAuthority, Catalog, HostIdentity, Text};
 use lictor_cluster::pki::first_certificate;
 use lictor_io::{
-    net::tls::{TrustedServers, client_config, provider},
+    net::tls::{TrustedServers, client_config, provider, trust_store},
     pace::{STEADY, wait_until},
 };
 use lictor_rpc::{ANY_SERVER, HostAction, HostRequest, HostResponse, Wait, ask_all};
@@ -92,8 +92,7 @@ pub fn trusting(authority: &AgentsAuthority) -> Result<Arc<ClientConfig>, String
 pub fn trusting_only<'a>(
     certificates: impl IntoIterator<Item = &'a Text>,
 ) -> Result<Arc<ClientConfig>, String> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates.into_iter().filter_map(|pem| first_certificate(pem).ok()));
+    let roots = trust_store(certificates.into_iter().filter_map(|pem| first_certificate(pem).ok()));
     let config = client_config(TrustedServers::Of(roots.into()), None, provider(), DEFAULT_VERSIONS);
     config.map(Arc::new).map_err(|error| error.to_string())
 }

@@ -9,7 +9,7 @@ use hyper::{
     header::{ACCEPT, HOST, HeaderValue},
 };
 use rustls::{
-    DEFAULT_VERSIONS, RootCertStore,
+    DEFAULT_VERSIONS,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
 use tokio::time::{Instant, timeout_at};
@@ -19,7 +19,7 @@ use url::{Position, Url};
 use lictor_io::net::{
     AnyStream, Stream,
     http1::{self, RequestError, read_body},
-    tls::{TrustedServers, client_config, explain, provider},
+    tls::{TrustedServers, checked_trust_store, client_config, explain, provider},
 };
 
 /// Maximum size of a response. Larger ones are errors.
@@ -85,10 +85,9 @@ pub fn trusted(authorities: &str) -> Result<TrustedServers, String> {
     if authorities.is_empty() {
         return Ok(TrustedServers::OfSystem);
     }
-    let mut store = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(authorities.as_bytes()) {
-        let certificate = certificate.map_err(|error| format!("invalid CA certificate: {error}"))?;
-        store.add(certificate).map_err(|error| format!("invalid CA certificate: {error}"))?;
-    }
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(authorities.as_bytes()).collect();
+    let certificates = certificates.map_err(|error| format!("invalid CA certificate: {error}"))?;
+    let store =
+        checked_trust_store(certificates).map_err(|error| format!("invalid CA certificate: {error}"))?;
     Ok(TrustedServers::Of(store.into()))
 }

@@ -8,7 +8,7 @@ use rcgen::{
     SubjectPublicKeyInfo,
 };
 use rustls::{
-    CertificateError, Error, RootCertStore,
+    CertificateError, Error,
     client::{WebPkiServerVerifier, danger::ServerCertVerifier},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
 };
@@ -22,7 +22,7 @@ use super::{
     key::{AuthorityKey, key_id, key_pem, new_key, pem},
     x509::{CLOCK_DIFFERENCE_SECS, ia5, parse, random_serial},
 };
-use lictor_io::net::tls::provider;
+use lictor_io::net::tls::{checked_trust_store, provider};
 
 /// Names and lifetime of a new authority.
 pub struct AuthorityRequest {
@@ -176,8 +176,7 @@ impl Authority {
     }
 
     fn verify(&self, certificate: &CertificateDer, now: UnixTime) -> Result<(), Error> {
-        let mut roots = RootCertStore::empty();
-        roots.add(self.certificate.clone())?;
+        let roots = checked_trust_store([self.certificate.clone()])?;
         let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider())
             .build()
             .map_err(|error| Error::General(error.to_string()))?;

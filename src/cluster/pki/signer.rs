@@ -8,7 +8,6 @@ use rcgen::{
     KeyIdMethod, KeyUsagePurpose, PublicKeyData, SanType,
 };
 use rustls::{
-    RootCertStore,
     pki_types::{CertificateDer, UnixTime, pem::PemObject},
     server::WebPkiClientVerifier,
 };
@@ -22,7 +21,7 @@ use super::{
     x509::{CLOCK_DIFFERENCE_SECS, CertificateInfo, first_certificate, hex, ia5, parse, random_serial},
 };
 use lictor_catalog::KeyKind;
-use lictor_io::net::tls::provider;
+use lictor_io::net::tls::{provider, trust_store};
 
 /// A root or an intermediate with its private key.
 pub struct Signer {
@@ -157,8 +156,8 @@ impl Signer {
 /// Verifies a leaf with the certificates after it, as a peer does that trusts these roots. Both are PEM.
 pub(crate) fn verify_chain(chain: &str, roots: &str, now: i64) -> Result<(), String> {
     let read = |pem: &str| CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect::<Vec<_>>();
-    let (chain, mut store) = (read(chain), RootCertStore::empty());
-    store.add_parsable_certificates(read(roots));
+    let chain = read(chain);
+    let store = trust_store(read(roots));
     let verifier = WebPkiClientVerifier::builder_with_provider(store.into(), provider()).build();
     let verifier = verifier.map_err(|error| error.to_string())?;
     let (leaf, others) = chain.split_first().ok_or("the chain is empty")?;

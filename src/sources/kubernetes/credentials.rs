@@ -5,7 +5,7 @@ use std::{env, path::Path, sync::Arc};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hyper::header::HeaderValue;
 use rustls::{
-    ClientConfig, DEFAULT_VERSIONS, RootCertStore,
+    ClientConfig, DEFAULT_VERSIONS,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::CertifiedKey,
 };
@@ -14,7 +14,7 @@ use url::Url;
 
 use super::{settings::Settings, yaml};
 use lictor_io::{
-    net::tls::{TrustedServers, client_config, provider},
+    net::tls::{TrustedServers, client_config, provider, trust_store},
     plain_text::{self, decode, display_io_error, normalize},
 };
 
@@ -159,11 +159,11 @@ fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
 }
 
 fn authorities(pem: &[u8]) -> Result<TrustedServers, String> {
-    let mut store = RootCertStore::empty();
-    match store.add_parsable_certificates(certificates(pem).unwrap_or_default()) {
-        (0, _) => Err("the certificate authority is invalid; expected certificates in PEM".into()),
-        _ => Ok(TrustedServers::Of(store.into())),
+    let store = trust_store(certificates(pem).unwrap_or_default());
+    if store.is_empty() {
+        return Err("the certificate authority is invalid; expected certificates in PEM".into());
     }
+    Ok(TrustedServers::Of(store.into()))
 }
 
 fn certified_key(certificate: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {

@@ -3,7 +3,7 @@
 use std::{cell::RefCell, convert::Infallible, io, sync::Arc};
 
 use rustls::{
-    ClientConfig, Connection, DEFAULT_VERSIONS, RootCertStore, ServerConfig,
+    ClientConfig, Connection, DEFAULT_VERSIONS, ServerConfig,
     client::Resumption,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
     server::{NoServerSessionStorage, WebPkiClientVerifier},
@@ -19,7 +19,7 @@ use lictor_catalog::CaRoots;
 use lictor_cluster::pki::{CertificateInfo, SpiffeId};
 use lictor_io::net::{
     relay::{Secured, Stream},
-    tls::{TrustedServers, client_config, provider},
+    tls::{TrustedServers, checked_trust_store, client_config, provider},
 };
 
 /// Sessions are never resumed, so that each connection is verified with the current roots and the current time.
@@ -80,11 +80,9 @@ pub async fn follow(
 
 impl Credentials {
     fn new(roots: &CaRoots, leaf: &Leaf) -> Result<Credentials, Box<dyn std::error::Error>> {
-        let mut trusted = RootCertStore::empty();
-        for root in &roots.roots {
-            trusted.add(CertificateDer::from_pem_slice(root.root_cert.as_bytes())?)?;
-        }
-        let trusted = Arc::new(trusted);
+        let certificates =
+            roots.roots.iter().map(|root| CertificateDer::from_pem_slice(root.root_cert.as_bytes()));
+        let trusted = Arc::new(checked_trust_store(certificates.collect::<Result<Vec<_>, _>>()?)?);
         let chain = CertificateDer::pem_slice_iter(leaf.chain.as_bytes()).collect::<Result<_, _>>()?;
         let key = PrivateKeyDer::from_pem_slice(leaf.key.as_bytes()).map_err(|_| "found no private key")?;
         let key = Arc::new(CertifiedKey::from_der(chain, key, &provider())?);

@@ -4,14 +4,18 @@
 use std::{net::IpAddr, sync::Arc};
 
 use rustls::{
-    RootCertStore,
     pki_types::CertificateDer,
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::CertifiedKey,
 };
 
-use super::known_keys::{KnownKeys, end_secs};
-use super::{invited::InvitedHosts, provider, trust::Trust};
+use super::{
+    invited::InvitedHosts,
+    known_keys::{KnownKeys, end_secs},
+    provider,
+    store::trust_store,
+    trust::Trust,
+};
 
 /// The settings of the block `auto_encrypt`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,8 +80,7 @@ impl MeshAgents {
         prefix: String,
         roots: impl IntoIterator<Item = CertificateDer<'a>>,
     ) -> Option<MeshAgents> {
-        let mut store = RootCertStore::empty();
-        store.add_parsable_certificates(roots);
+        let store = trust_store(roots);
         let verifier = WebPkiClientVerifier::builder_with_provider(store.into(), provider()).build().ok()?;
         Some(MeshAgents { prefix, verifier })
     }

@@ -15,8 +15,7 @@ use rustls::{
 };
 use uuid::Uuid;
 
-use super::known_keys::KnownKeys;
-use super::{provider, verify::ServerVerifier};
+use super::{known_keys::KnownKeys, provider, store::trust_store, verify::ServerVerifier};
 use crate::shortage::is_shortage;
 
 /// The servers to which a client connects.
@@ -135,9 +134,7 @@ fn read_system_authorities() -> io::Result<Arc<RootCertStore>> {
     if let Some(number) = errors.find(|error| is_shortage(error)).and_then(io::Error::raw_os_error) {
         return Err(io::Error::from_raw_os_error(number));
     }
-    let mut authorities = RootCertStore::empty();
-    authorities.add_parsable_certificates(loaded.certs);
-    let authorities = Arc::new(authorities);
+    let authorities = Arc::new(trust_store(loaded.certs));
     SYSTEM_AUTHORITIES.store(Some(authorities.clone()));
     Ok(authorities)
 }

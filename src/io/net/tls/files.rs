@@ -16,6 +16,7 @@ use rustls::{
 use super::{
     provider,
     settings::{AuthorityFiles, IdentityFiles, Settings},
+    store::checked_trust_store,
     unsupported::Unsupported,
 };
 use crate::{
@@ -38,9 +39,8 @@ impl AuthorityFiles {
             if certificates.is_empty() {
                 return Err(invalid("found no certificate; expected that of a certificate authority"));
             }
-            for certificate in certificates {
-                authorities.add(certificate).map_err(|error| invalid(&error.to_string()))?;
-            }
+            let store = checked_trust_store(certificates).map_err(|error| invalid(&error.to_string()))?;
+            authorities.extend(store.roots);
         }
         Ok(authorities)
     }

@@ -4,7 +4,6 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use rustls::{
-    RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
@@ -14,8 +13,7 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
-use super::known_keys::KnownKeys;
-use super::provider;
+use super::{known_keys::KnownKeys, provider, store::trust_store};
 
 /// Start of the URI in such a certificate. The accessor ID of the token follows.
 pub const HOST_URI: &str = "urn:lictor:host:";
@@ -34,10 +32,8 @@ pub struct InvitedHosts {
 impl InvitedHosts {
     /// `authority` is the certificate of their authority as PEM.
     pub fn new(authority: Option<&str>, removed: BTreeSet<Uuid>) -> InvitedHosts {
-        let mut store = RootCertStore::empty();
-        store.add_parsable_certificates(
-            authority.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok()),
-        );
+        let store =
+            trust_store(authority.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok()));
         let verifier = WebPkiClientVerifier::builder_with_provider(store.into(), provider()).build().ok();
         InvitedHosts { verifier, removed: removed.into(), known_keys: KnownKeys::default() }
     }

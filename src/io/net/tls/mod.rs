@@ -11,6 +11,7 @@ mod known_keys;
 mod names;
 mod service_issuers;
 mod settings;
+mod store;
 mod trust;
 mod unsupported;
 mod verify;
@@ -53,6 +54,7 @@ pub use settings::{
     AuthorityFiles, CipherSuiteError, ConnectionSettings, IdentityFiles, Missing, Settings, Version,
     parse_cipher_suite,
 };
+pub use store::{checked_trust_store, trust_store};
 pub use trust::{Trust, certificate_key, host_key_id, is_issued_by, is_signed_by, mesh_identity};
 
 /// The loaded certificates and keys of an agent. A reload replaces all of them at once.

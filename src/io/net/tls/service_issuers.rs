@@ -8,6 +8,8 @@ use rustls::{
 };
 use x509_parser::der_parser::asn1_rs::{Any, FromDer};
 
+use super::store::trust_store;
+
 /// Name of the file of `lictor cert` with the intermediates that clients currently accept.
 pub const SERVICE_ISSUERS: &str = "issuers.pem";
 
@@ -24,8 +26,7 @@ pub fn service_certificates(config: &Path) -> PathBuf {
 ///
 /// Their constraints also exclude all subjects, which makes rustls refuse every leaf. It never reads a subject, so that part is dropped.
 pub fn add_service_issuers(store: &mut RootCertStore, pem: &[u8]) {
-    let mut issuers = RootCertStore::empty();
-    issuers.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).flatten());
+    let issuers = trust_store(CertificateDer::pem_slice_iter(pem).flatten());
     store.extend(issuers.roots.into_iter().filter_map(|mut issuer| {
         let constraints = issuer.name_constraints.take()?;
         let (excluded, _) = Any::from_der(&constraints).ok()?;

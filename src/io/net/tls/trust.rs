@@ -16,6 +16,8 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
+use super::store::trust_store;
+
 /// Replaces `ca_file` for the connections between agents.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Trust {
@@ -29,9 +31,7 @@ pub struct Trust {
 
 impl Trust {
     pub(super) fn store(&self) -> RootCertStore {
-        let mut store = RootCertStore::empty();
-        store.add_parsable_certificates(self.authorities.iter().cloned());
-        store
+        trust_store(self.authorities.iter().cloned())
     }
 
     /// Returns whether a certificate that has passed a handshake counts. One of the mesh never identifies a server.

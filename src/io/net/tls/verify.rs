@@ -24,10 +24,11 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
-use super::known_keys::KnownKeys;
 use super::{
     automatic::MeshAgents,
     invited::{InvitedHosts, invited_host},
+    known_keys::KnownKeys,
+    store::trust_store,
     trust::{certificate_key, host_key_id, mesh_identity},
     unsupported::Unsupported,
 };
@@ -215,11 +216,8 @@ fn is_trusted_itself(
     now: UnixTime,
     allows_use: fn(&ExtendedKeyUsage) -> bool,
 ) -> bool {
-    let mut own = RootCertStore::empty();
-    let (Ok(()), Ok((_, parsed))) = (own.add(certificate.clone()), X509Certificate::from_der(certificate))
-    else {
-        return false;
-    };
+    let own = trust_store([certificate.clone()]);
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
     let lifetime = parsed.validity().not_before.timestamp()..=parsed.validity().not_after.timestamp();
     own.roots.iter().any(|own| own.name_constraints.is_none() && authorities.roots.contains(own))
         && i64::try_from(now.as_secs()).is_ok_and(|now| lifetime.contains(&now))
