@@ -2,6 +2,7 @@
 
 use std::{
     fs, io,
+    path::PathBuf,
     sync::{Arc, Mutex, OnceLock},
 };
 
@@ -26,6 +27,8 @@ pub struct Trust {
     of_host: Mutex<Option<HostAuthorities>>,
     /// Certificates of the agent. Probes use them if `tls::Settings::checks` is true.
     agent: OnceLock<Arc<tls::Tls>>,
+    /// The directory of `lictor cert`, whose issuers count beside the authorities of the system.
+    service_certificates: OnceLock<PathBuf>,
 }
 
 struct HostAuthorities {
@@ -52,11 +55,31 @@ impl Default for Trust {
 
 impl Trust {
     pub fn new(trusted: TrustedServers) -> Trust {
-        Trust { trusted, clients: Mutex::default(), of_host: Mutex::default(), agent: OnceLock::new() }
+        Trust {
+            trusted,
+            clients: Mutex::default(),
+            of_host: Mutex::default(),
+            agent: OnceLock::new(),
+            service_certificates: OnceLock::new(),
+        }
+    }
+
+    /// Trusts the authorities of the system and the issuers of `lictor cert`, and presents no certificate.
+    pub fn of_host(settings: &tls::Settings) -> Trust {
+        let trust = Trust::default();
+        trust.add_service_issuers(settings);
+        trust
+    }
+
+    fn add_service_issuers(&self, settings: &tls::Settings) {
+        if let Some(directory) = &settings.service_certificates {
+            let _is_set = self.service_certificates.set(directory.clone());
+        }
     }
 
     /// Sets the certificates of the agent. Only the first call has an effect.
     pub fn set_agent(&self, tls: Arc<tls::Tls>) {
+        self.add_service_issuers(tls.current().settings());
         let _is_set = self.agent.set(tls);
     }
 
@@ -75,9 +98,8 @@ impl Trust {
 
     /// Reads the intermediates of `lictor cert`. Each check does this, because a rotation changes them just before the certificates.
     fn read_service_issuers(&self) -> io::Result<Vec<u8>> {
-        let directory =
-            self.agent.get().and_then(|agent| agent.current().settings().service_certificates.clone());
-        match directory.map(|directory| fs::read(directory.join(tls::SERVICE_ISSUERS))) {
+        match self.service_certificates.get().map(|directory| fs::read(directory.join(tls::SERVICE_ISSUERS)))
+        {
             Some(Err(error)) if is_shortage(&error) => Err(error),
             result => Ok(result.and_then(Result::ok).unwrap_or_default()),
         }

@@ -227,8 +227,9 @@ async fn run_agent(
         }
     };
     agent.set_reload_warnings(warnings);
-    agent.set_watch_tester(watches::status::tester(config.identity(node_id), reloaded_watches.clone()));
     let mut watches = Watches::new(config, &agent);
+    let tester = watches::status::tester(config.identity(node_id), watches.trust(), reloaded_watches.clone());
+    agent.set_watch_tester(tester);
     last_config::store(&flags, config.texts.as_ref());
     joined_as::remember(config);
     agent.set_config_files(flags, config.files.clone());

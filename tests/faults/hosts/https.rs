@@ -79,6 +79,7 @@ fn clients_verify_a_service_through_renewals_a_lost_primary_and_a_rotation() {
         assert_unchanged(ash, "cert issue api -reload nginx");
         assert_unchanged(fir, "cert trust");
         assert_unchanged(oak, "init -trust");
+        deliver_message_of_a_watch(oak);
 
         // The programs load renewed certificates.
         start_loop(oak, "requests", &format!("curl -sSf {URL}"));
@@ -174,6 +175,19 @@ fn serve_with_nginx(host: &Host, page: &str) {
 }
 
 /// Also checks that only the group from `-owner` can read the key.
+/// Sends a test message to the service in dc2, and to an address for which its certificate is not valid.
+fn deliver_message_of_a_watch(host: &Host) {
+    const FILE: &str = "/etc/lictor.d/notify.hcl";
+    let test = |receiver: &str| {
+        let config = format!(r#"http_handler_config {{ path = "https://{receiver}/hook" }}"#);
+        let watch = format!(r#"watches = [{{ type = "status", handler_type = "http", {config} }}]"#);
+        host.sh(&format!("echo '{watch}' >{FILE}; chmod 644 {FILE}; lictor reload; lictor watch -test"))
+    };
+    test("api.service.dc2.consul").success();
+    assert_fails(&test("127.0.0.1"), &["certificate"]);
+    host.sh(&format!("rm {FILE}; lictor reload")).success();
+}
+
 fn serve_with_haproxy(host: &Host, page: &str) {
     host.type_line("sudo lictor cert issue api -reload haproxy -owner :haproxy", "").success();
     for file in ["key.pem", "combined.pem"] {

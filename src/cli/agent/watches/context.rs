@@ -5,6 +5,7 @@ use std::{path::PathBuf, sync::Arc};
 use crate::client::{Client, Visibility};
 use lictor_agent::Agent;
 use lictor_catalog::Secret;
+use lictor_check::Trust;
 use lictor_cluster::{Cluster, TokenPurpose};
 use lictor_config::{Config, Watch, WatchTarget};
 use lictor_io::net::{reachable_address, tls::IdentityFiles};
@@ -13,6 +14,8 @@ use lictor_io::net::{reachable_address, tls::IdentityFiles};
 pub struct Context {
     pub cluster: Arc<Cluster>,
     pub data_dir: Option<PathBuf>,
+    /// The receivers that handlers trust.
+    pub trust: Arc<Trust>,
     /// Where the agent reaches its own HTTP API.
     url: String,
     identity: Option<IdentityFiles>,
@@ -32,6 +35,7 @@ impl Context {
         Context {
             cluster: running.cluster().clone(),
             data_dir: config.data_dir.clone(),
+            trust: Arc::new(Trust::of_host(&agent.reloadable.tls)),
             url,
             identity: agent.reloadable.tls.https.identity.clone(),
             is_invited: config.is_invited(),

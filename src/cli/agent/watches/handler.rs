@@ -53,7 +53,7 @@ impl HandlerError {
 }
 
 /// Returns the output of the program, or the status of the response.
-pub async fn run(handler: &Handler, input: Input) -> Result<String, HandlerError> {
+pub async fn run(handler: &Handler, input: Input, trust: &Trust) -> Result<String, HandlerError> {
     let body = format!("{}\n", input.json);
     match handler {
         Handler::Program(arguments) => run_program(arguments, &body, &input).await,
@@ -64,7 +64,7 @@ pub async fn run(handler: &Handler, input: Input) -> Result<String, HandlerError
             let tls = Tls { server_name: String::new(), skip_verify: *skip_verify };
             let follow_redirects = input.follows_redirects;
             let probe = HttpProbe { url, method, header: &header, body: &body, follow_redirects, tls: &tls };
-            let result = probe.run(None, &Trust::default(), *timeout, OUTPUT_BYTES_MAX).await;
+            let result = probe.run(None, trust, *timeout, OUTPUT_BYTES_MAX).await;
             let reason = probe.summary_without_url(&result.output);
             if result.status == Status::Passing {
                 Ok(reason)

@@ -6,7 +6,7 @@ mod handler;
 pub mod status;
 mod values;
 
-use std::{future::poll_fn, task::Poll};
+use std::{future::poll_fn, sync::Arc, task::Poll};
 
 use futures_util::{
     FutureExt,
@@ -15,6 +15,7 @@ use futures_util::{
 
 use self::context::Context;
 use lictor_agent::Agent;
+use lictor_check::Trust;
 use lictor_config::{Config, Watch};
 
 /// The running watches. Each runs at most one handler at a time.
@@ -35,6 +36,11 @@ impl Watches {
         let mut watches = Watches { context, running: Vec::new(), announcement: Fuse::terminated() };
         watches.replace(config.watches.clone(), agent);
         watches
+    }
+
+    /// Returns the receivers that handlers trust.
+    pub fn trust(&self) -> Arc<Trust> {
+        self.context.trust.clone()
     }
 
     /// Starts new watches and stops removed ones. Unchanged ones continue, so that a reload runs no handler again.

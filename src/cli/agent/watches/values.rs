@@ -47,7 +47,7 @@ pub async fn run(context: &Context, watch: &Watch, client: &Client) {
             change = changes.next(report, after_read) => change,
         };
         let input = Input { json: value, index, program_limit: PROGRAM_LIMIT, follows_redirects: true };
-        match handler::run(&watch.handler, input).await {
+        match handler::run(&watch.handler, input, &context.trust).await {
             Ok(output) => tracing::debug!(watch = %watch.target, output, "watch handler completed"),
             Err(error) => {
                 tracing::error!(watch = %watch.target, error = error.with_output(), "watch handler failed")

@@ -27,6 +27,7 @@ use crate::client::{Client, Request, Visibility};
 use lictor_agent::TestWatches;
 use lictor_api::http::{WatchTest, status::Status};
 use lictor_catalog::Subscribe;
+use lictor_check::Trust;
 use lictor_cluster::{Cluster, Identity, problems::Code};
 use lictor_config::{Handler, Watch, WatchTarget};
 use lictor_io::{clock::now, driver::Driver, pace::SLOW, supervisor::Job};
@@ -67,29 +68,30 @@ pub(super) async fn run(context: &Context, watch: &Watch, client: &Client) {
             (Observation::without_servers(&replica), Duty::Sends)
         };
         tracker.observe(observation, duty, now());
-        send_due(&mut tracker, cluster, &watch.handler, &deliveries).await;
+        send_due(&mut tracker, context, &watch.handler, &deliveries).await;
         file.save(tracker.reported()).await;
     };
     Driver::new(cluster.supervisor(), "watching the status").every(SLOW).run(round).await;
 }
 
 /// Returns the function with which the agent sends a test message through its status watches.
-pub fn tester(identity: Identity, watches: watch::Receiver<Vec<Watch>>) -> TestWatches {
+pub fn tester(identity: Identity, trust: Arc<Trust>, watches: watch::Receiver<Vec<Watch>>) -> TestWatches {
     let running = Arc::new(Mutex::new(()));
     Box::new(move || {
         let permit = running.clone().try_lock_owned();
         let mut active = watches.borrow().clone();
         active.retain(|watch| is_active(watch, &identity));
         let json = message::test(&identity.datacenter, &identity.node_name);
+        let trust = trust.clone();
         Box::pin(async move {
             let _permit = permit.map_err(|_| "another test is still running")?;
-            Ok(join_all(active.into_iter().map(|watch| test(watch.handler, json.clone()))).await)
+            Ok(join_all(active.into_iter().map(|watch| test(watch.handler, json.clone(), &trust))).await)
         })
     })
 }
 
-async fn test(handler: Handler, json: String) -> WatchTest {
-    let error = deliver(&handler, json, 1).await.err().map(|error| error.with_output());
+async fn test(handler: Handler, json: String, trust: &Trust) -> WatchTest {
+    let error = deliver(&handler, json, 1, trust).await.err().map(|error| error.with_output());
     WatchTest { receiver: handler.to_string(), error }
 }
 
@@ -105,11 +107,12 @@ async fn reaches_server(cluster: &Cluster, client: &Client) -> bool {
 }
 
 /// Sends the message that is due, if there is one, and records the result.
-async fn send_due(tracker: &mut Tracker, cluster: &Cluster, handler: &Handler, deliveries: &Job) {
+async fn send_due(tracker: &mut Tracker, context: &Context, handler: &Handler, deliveries: &Job) {
+    let cluster = &context.cluster;
     if let Some(changes) = tracker.due(now()) {
         let identity = cluster.identity();
         let json = message::of_changes(&identity.datacenter, &identity.node_name, &changes);
-        match deliver(handler, json, cluster.alias_targets().catalog().index().max(1)).await {
+        match deliver(handler, json, cluster.alias_targets().catalog().index().max(1), &context.trust).await {
             Ok(()) => {
                 tracing::info!(receiver = %handler, "a status watch has sent a message");
                 tracker.delivered(now());
@@ -129,12 +132,12 @@ async fn send_due(tracker: &mut Tracker, cluster: &Cluster, handler: &Handler, d
     }
 }
 
-async fn deliver(handler: &Handler, json: String, index: u64) -> Result<(), HandlerError> {
+async fn deliver(handler: &Handler, json: String, index: u64, trust: &Trust) -> Result<(), HandlerError> {
     let mut handler = handler.clone();
     if let Handler::Http { timeout, .. } = &mut handler {
         *timeout = DELIVERY_LIMIT.min(*timeout);
     }
     // Most redirects drop the body, so a sign-in page would look like a successful delivery.
     let input = Input { json, index, program_limit: DELIVERY_LIMIT, follows_redirects: false };
-    handler::run(&handler, input).await.map(drop)
+    handler::run(&handler, input, trust).await.map(drop)
 }
