@@ -55,8 +55,18 @@ struct Hop {
 }
 
 enum Outcome {
-    Completed(ProbeResult),
+    Completed(StatusCode, ProbeResult),
     Redirect(StatusCode, Url),
+}
+
+/// Why a request has no response.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    #[error("{0}")]
+    Failed(String),
+    /// The text may quote the path of a URL.
+    #[error("{0}")]
+    InvalidUrl(String),
 }
 
 impl HttpProbe<'_> {
@@ -71,39 +81,45 @@ impl HttpProbe<'_> {
         output_bytes_max: usize,
     ) -> BoxFuture<'a, ProbeResult> {
         Box::pin(async move {
-            let deadline = Instant::now() + limit;
-            let result = async {
-                let mut hop = self.first_hop()?;
-                for _ in 0..=REDIRECTS_MAX {
-                    let (code, to) = match self.send(&hop, trust, deadline, output_bytes_max).await? {
-                        Outcome::Completed(result) => return Ok(result),
-                        Outcome::Redirect(code, to) => (code, to),
-                    };
-                    let to = at_published_port(to, container_port, &hop.url);
-                    if container_port.is_some() && !is_same_port(&hop.url, &to) {
-                        let to = without_userinfo(to.as_str());
-                        return Err(format!(
-                            "{code} leads to another address or port, which is not checked: {to}"
-                        ));
-                    }
-                    hop = hop.after_redirect(code, to);
-                }
-                Err(format!("stopped after {REDIRECTS_MAX} redirects"))
-            };
-            result.await.unwrap_or_else(|error| ProbeResult::critical(self.format_error(&error)))
+            match self.request(container_port, trust, limit, output_bytes_max).await {
+                Ok((_, result)) => result,
+                Err(error) => ProbeResult::critical(self.format_error(&error.to_string())),
+            }
         })
     }
 
-    /// Reduces the output of [`HttpProbe::run`] to the status code or the error, for a URL that is a secret. The body of a
-    /// response is left out, because it may repeat the URL.
-    pub fn summary_without_url(&self, output: &str) -> String {
-        let response_start = format!("HTTP {} {}: ", self.method, without_userinfo(self.url));
-        if let Some(response) = output.strip_prefix(&response_start) {
-            return format!("HTTP status {}", response.split(' ').next().unwrap_or_default());
+    /// Works like [`HttpProbe::run`] for a URL that is a secret. It returns only the status code, or an error without the URL.
+    pub async fn deliver(&self, trust: &Trust, limit: Duration) -> Result<StatusCode, String> {
+        match Box::pin(self.request(None, trust, limit, 0)).await {
+            Ok((code, _)) => Ok(code),
+            Err(ProbeError::Failed(reason)) => Err(reason),
+            Err(ProbeError::InvalidUrl(_)) => Err("the URL or its redirect is invalid".into()),
         }
-        let quotes_url = |error: &str| error.starts_with('/') || error.contains("Location header");
-        let error = output.strip_prefix(&self.format_error("")).filter(|error| !quotes_url(error));
-        error.unwrap_or("the URL or its redirect is invalid").into()
+    }
+
+    async fn request(
+        &self,
+        container_port: Option<u16>,
+        trust: &Trust,
+        limit: Duration,
+        output_bytes_max: usize,
+    ) -> Result<(StatusCode, ProbeResult), ProbeError> {
+        let deadline = Instant::now() + limit;
+        let mut hop = self.first_hop()?;
+        for _ in 0..=REDIRECTS_MAX {
+            let (code, to) = match self.send(&hop, trust, deadline, output_bytes_max).await? {
+                Outcome::Completed(code, result) => return Ok((code, result)),
+                Outcome::Redirect(code, to) => (code, to),
+            };
+            let to = at_published_port(to, container_port, &hop.url);
+            if container_port.is_some() && !is_same_port(&hop.url, &to) {
+                let to = without_userinfo(to.as_str());
+                let text = format!("{code} leads to another address or port, which is not checked: {to}");
+                return Err(ProbeError::InvalidUrl(text));
+            }
+            hop = hop.after_redirect(code, to);
+        }
+        Err(format!("stopped after {REDIRECTS_MAX} redirects").into())
     }
 
     fn first_hop(&self) -> Result<Hop, String> {
@@ -119,13 +135,13 @@ impl HttpProbe<'_> {
         trust: &Trust,
         deadline: Instant,
         output_bytes_max: usize,
-    ) -> Result<Outcome, String> {
+    ) -> Result<Outcome, ProbeError> {
         let tls = match hop.url.scheme() {
             "http" => None,
             "https" => Some(self.tls),
-            other => return Err(format!("unsupported protocol scheme {other:?}")),
+            other => return Err(format!("unsupported protocol scheme {other:?}").into()),
         };
-        let host = hop.url.host_str().ok_or("no Host in request URL")?;
+        let host = hop.url.host_str().ok_or_else(|| "no Host in request URL".to_string())?;
         let port = hop.url.port_or_known_default().unwrap_or(80);
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let remaining = deadline.saturating_duration_since(Instant::now());
@@ -134,7 +150,8 @@ impl HttpProbe<'_> {
         let mut request = Request::new(Full::new(hop.body.clone()));
         *request.method_mut() = hop.method.clone();
         let path = request_target(&hop.url);
-        *request.uri_mut() = path.parse().map_err(|error| format!("{path}: {error}"))?;
+        *request.uri_mut() =
+            path.parse().map_err(|error| ProbeError::InvalidUrl(format!("{path}: {error}")))?;
         *request.headers_mut() = hop.headers.clone();
         if hop.body.is_empty() && [Method::POST, Method::PUT, Method::PATCH].contains(&hop.method) {
             // Some servers respond with 411 to such a request without a length.
@@ -142,9 +159,12 @@ impl HttpProbe<'_> {
         }
         exchange(Box::new(stream), request, deadline, async |response| {
             let response = response.map_err(|error| display_error(&error))?;
-            match self.redirect_target(&hop.url, &response)? {
+            match self.redirect_target(&hop.url, &response).map_err(ProbeError::InvalidUrl)? {
                 Some(to) => Ok(Outcome::Redirect(response.status(), to)),
-                None => Ok(Outcome::Completed(self.read(hop, response, deadline, output_bytes_max).await)),
+                None => Ok(Outcome::Completed(
+                    response.status(),
+                    self.read(hop, response, deadline, output_bytes_max).await,
+                )),
             }
         })
         .await
@@ -216,6 +236,12 @@ impl HttpProbe<'_> {
         let verb: String =
             first.into_iter().chain(letters.map(|letter| letter.to_ascii_lowercase())).collect();
         format!("{verb} {:?}: {error}", without_userinfo(self.url))
+    }
+}
+
+impl From<String> for ProbeError {
+    fn from(reason: String) -> ProbeError {
+        ProbeError::Failed(reason)
     }
 }
 

@@ -7,7 +7,6 @@ use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
 use crate::flags::duration_text;
-use lictor_catalog::Status;
 use lictor_check::{HttpProbe, Tls, Trust, run_command};
 use lictor_config::Handler;
 use lictor_io::systemd::mention_sandbox;
@@ -64,13 +63,10 @@ pub async fn run(handler: &Handler, input: Input, trust: &Trust) -> Result<Strin
             let tls = Tls { server_name: String::new(), skip_verify: *skip_verify };
             let follow_redirects = input.follows_redirects;
             let probe = HttpProbe { url, method, header: &header, body: &body, follow_redirects, tls: &tls };
-            let result = probe.run(None, trust, *timeout, OUTPUT_BYTES_MAX).await;
-            let reason = probe.summary_without_url(&result.output);
-            if result.status == Status::Passing {
-                Ok(reason)
-            } else {
-                Err(HandlerError::Request { receiver: handler.to_string(), reason })
-            }
+            let failed = |reason| HandlerError::Request { receiver: handler.to_string(), reason };
+            let code = probe.deliver(trust, *timeout).await.map_err(failed)?;
+            let summary = format!("HTTP status {}", code.as_u16());
+            if code.is_success() { Ok(summary) } else { Err(failed(summary)) }
         }
     }
 }
