@@ -4,13 +4,14 @@ use chrono::{DateTime, Utc};
 use tokio::time::Instant;
 
 use super::outages::Outage;
-use crate::{handle::state::Cluster, pki::CertificateInfo, problems::Code};
+use crate::{
+    handle::state::Cluster,
+    pki::CertificateInfo,
+    problems::{Code, texts},
+};
 use lictor_catalog::{Catalog, Subscribe, Text};
 use lictor_io::mutex::lock;
 use lictor_rpc::Problem;
-
-/// The start of the text of [`Code::PrimaryUnreachable`]. The name of the datacenter and a space follow.
-pub const LOST_PRIMARY_PREFIX: &str = "the primary datacenter ";
 
 /// The problems that a lost primary datacenter always explains.
 const CONSEQUENCES: [Code; 6] = [
@@ -37,13 +38,10 @@ const WITH_OTHER_CAUSES: [Code; 11] = [
     Code::PrimaryUnreachable,
 ];
 
-/// Returns whether the loss of the datacenter `primary` explains a problem. The text decides which datacenter a problem
-/// concerns, because agents of all versions send nothing else.
+/// Returns whether the loss of the datacenter `primary` explains a problem.
 pub fn follows_from_lost_primary(code: &str, text: &str, primary: &str) -> bool {
     let is_among = |codes: &[Code]| codes.iter().any(|known| known.row().name == code);
-    let words = Vec::from_iter(text.split([' ', ':', ';', ',', '(', ')']));
-    let names_primary = words.windows(2).any(|pair| pair == ["datacenter", primary]);
-    is_among(&CONSEQUENCES) || is_among(&WITH_OTHER_CAUSES) && names_primary
+    is_among(&CONSEQUENCES) || is_among(&WITH_OTHER_CAUSES) && texts::names_datacenter(text, primary)
 }
 
 /// Returns the lost datacenters that only the leader reports, so that each is listed once. `of_agents` returns the
@@ -93,7 +91,7 @@ fn lost_primary(
         }
         None => return None,
     };
-    let text = format!("{LOST_PRIMARY_PREFIX}{primary} {state}");
+    let text = texts::lost_primary(primary, &state);
     Some(Problem::with_text(Code::PrimaryUnreachable, &Text::default(), text))
 }
 

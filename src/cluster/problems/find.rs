@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{Code, Kind, overload};
+use super::{Code, Kind, overload, texts};
 use crate::{
     datacenters,
     handle::state::Cluster,
@@ -24,15 +24,10 @@ use lictor_io::{
 };
 use lictor_rpc::{Problem, ProblemReport, ProblemRow};
 
-pub use crate::{
-    datacenters::problems::{LOST_PRIMARY_PREFIX, follows_from_lost_primary},
-    server::reports::FURTHER,
-};
+pub use crate::datacenters::problems::follows_from_lost_primary;
 
 /// Name of the tag that a member has while it lacks file descriptors. Gossip still works, because its socket is open.
 pub const SHORTAGE_TAG: &str = "lictor_no_fd";
-/// The start of the text of [`Code::CatalogLags`] for the replica of another datacenter.
-pub const OTHER_REPLICA_PREFIX: &str = "the replica of the datacenter ";
 
 /// Share of `lictor.replica.bytes_max` from which the size of a replica is worth a note.
 const NEAR_LIMIT_PERCENT: u64 = 80;
@@ -304,7 +299,7 @@ fn lags_of_other_datacenters(cluster: &Cluster) -> impl Iterator<Item = Problem>
         let state = *datacenter.replica()?.state().borrow();
         let age = state.lacks_failures_since.or(state.confirmed)?.elapsed();
         let lags = age > REPLICA_AGE_MAX && !state.is_unusable;
-        lags.then(|| lag(cluster, &format!("{OTHER_REPLICA_PREFIX}{}", datacenter.name()), age))
+        lags.then(|| lag(cluster, &texts::other_replica(datacenter.name()), age))
     })
 }
 

@@ -5,11 +5,9 @@ mod lookup;
 pub mod overload;
 mod rows;
 mod table;
+pub mod texts;
 
 pub(crate) use find::metrics;
-pub use find::{
-    FURTHER, LOST_PRIMARY_PREFIX, OTHER_REPLICA_PREFIX, SHORTAGE_TAG, affecting, follows_from_lost_primary,
-    known, metric, own, report,
-};
+pub use find::{SHORTAGE_TAG, affecting, follows_from_lost_primary, known, metric, own, report};
 pub use rows::{KindRow, Severity};
 pub use table::{Code, Kind};

@@ -12,6 +12,7 @@ use std::{
 
 use uuid::Uuid;
 
+use crate::problems::texts;
 use lictor_catalog::Text;
 use lictor_rpc::Problem;
 
@@ -85,7 +86,7 @@ pub fn shorten<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> Vec<Probl
             full_text: clean(&problem.full_text),
             omitted: 0,
         }));
-        let text = format!("{others}{FURTHER}");
+        let text = texts::count(others);
         short.extend((others > 0).then(|| Problem {
             kind: clean(kind).into(),
             text,
@@ -95,9 +96,6 @@ pub fn shorten<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> Vec<Probl
     }
     short
 }
-
-/// Text of the entry for the problems that are left out, after their number.
-pub const FURTHER: &str = " more of this kind; `lictor status` on each host lists all of its own";
 
 #[cfg(test)]
 mod tests {

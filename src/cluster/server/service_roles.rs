@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{Server, reports::shorten};
-use crate::problems::Code;
+use crate::problems::{Code, texts};
 use lictor_catalog::{RoleFault, Subscribe, Text};
 use lictor_io::{clock::now, driver::Driver, mutex::lock};
 use lictor_rpc::Problem;
@@ -51,8 +51,7 @@ impl Server {
 
 fn problem(fault: RoleFault) -> Problem {
     let code = if fault.holders == 0 { Code::RoleVacant } else { Code::RoleConflict };
-    // Watches of the status take the service from the start of the text.
-    let full_text =
-        format!("{}: {fault}; {}", fault.service, code.row().advice.replace("NAME", &fault.service));
+    let advice = code.row().advice.replace("NAME", &fault.service);
+    let full_text = texts::of_service(&fault.service, format_args!("{fault}; {advice}"));
     Problem { full_text, service: fault.service, ..Problem::new(code, &Text::default()) }
 }

@@ -1,24 +1,20 @@
 //! Leaves out the problems that only follow from a lost primary datacenter. Metrics still count them.
 
 use super::problem::Problem;
-use lictor_cluster::problems::{Code, FURTHER, LOST_PRIMARY_PREFIX, follows_from_lost_primary};
+use lictor_cluster::problems::{Code, follows_from_lost_primary, texts};
 
 /// Puts a lost primary datacenter first, and removes its consequences.
 pub(crate) fn remove_consequences(problems: &mut Vec<Problem>) {
     let is_lost = |problem: &&Problem| problem.code == Code::PrimaryUnreachable.row().name;
     let Some(lost) = problems.iter().rfind(is_lost).cloned() else { return };
-    let primary = lost.text.trim_start_matches(LOST_PRIMARY_PREFIX).split(' ').next().unwrap_or_default();
+    let primary = texts::lost_primary_in(&lost.text);
     problems.retain(|problem| !follows_from_lost_primary(&problem.code, &problem.text, primary));
 
     // A row that counts further problems of a kind goes with the last listed one.
-    let listed = problems.iter().filter(|problem| !is_count(problem));
+    let listed = problems.iter().filter(|problem| !problem.is_count());
     let kinds = Vec::from_iter(listed.map(|problem| problem.kind.clone()));
     problems.retain(|problem| kinds.contains(&problem.kind));
     problems.insert(0, lost);
-}
-
-fn is_count(problem: &Problem) -> bool {
-    problem.node.is_empty() && problem.text.ends_with(FURTHER)
 }
 
 #[cfg(test)]
@@ -27,7 +23,7 @@ mod tests {
 
     #[test]
     fn only_consequences_of_the_lost_datacenter_are_removed() {
-        let count = format!("4990{}", FURTHER);
+        let count = texts::count(4990);
         let rows = [
             (Code::AclsNotCopied, "the leader cannot copy", false),
             (Code::CatalogLags, "the replica of the datacenter dc1 lags", false),

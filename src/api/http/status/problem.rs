@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use lictor_cluster::problems::{Code, Kind, OTHER_REPLICA_PREFIX, Severity};
+use lictor_cluster::problems::{Code, Kind, Severity, texts};
 
 /// A fault that no health check shows, or a note.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,7 +69,17 @@ impl Problem {
     pub fn concerns_other_datacenter(&self) -> bool {
         self.is(Kind::DatacenterUnreachable)
             || self.code == Code::WanNotJoined.row().name
-            || self.text.starts_with(OTHER_REPLICA_PREFIX)
+            || texts::is_about_other_replica(&self.text)
+    }
+
+    /// Returns whether this entry only counts further problems of its kind.
+    pub fn is_count(&self) -> bool {
+        self.node.is_empty() && texts::is_count(&self.text)
+    }
+
+    /// Returns the service, if this concerns one as a whole.
+    pub fn failing_service(&self) -> Option<&str> {
+        if self.node.is_empty() { texts::service_in(&self.text) } else { None }
     }
 
     /// Returns whether both are the same problem.

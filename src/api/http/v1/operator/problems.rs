@@ -12,7 +12,7 @@ use lictor_catalog::{
     acl::{Operation, Resource},
     syntax::first_names,
 };
-use lictor_cluster::problems::{self, Code, Kind};
+use lictor_cluster::problems::{self, Code, Kind, texts};
 use lictor_rpc::Problem;
 
 pub const AGENT_ROUTES: &[Route] =
@@ -50,9 +50,9 @@ async fn too_few_healthy(call: &Call) -> Vec<Problem> {
     // The numbers include the instances on all nodes.
     let has_numbers = call.authorization.as_ref().is_none_or(|rights| rights.may_read_services());
     let problem = |(service, text): (Text, String)| Problem {
-        full_text: format!(
-            "{service}: {}",
-            if has_numbers { &text } else { "too few instances are healthy" }
+        full_text: texts::of_service(
+            &service,
+            if has_numbers { &text } else { "too few instances are healthy" },
         ),
         service,
         ..Problem::new(Code::TooFewHealthy, &Text::default())

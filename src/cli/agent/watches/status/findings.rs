@@ -10,7 +10,7 @@ use lictor_api::http::status::{Condition, Problem, ServiceHealth, Status};
 use lictor_catalog::{
     Access, Catalog, Check, HOST_SHUTDOWN, Health, NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE, fold,
 };
-use lictor_cluster::problems::{Code, FURTHER, Kind};
+use lictor_cluster::problems::{Code, Kind};
 
 /// What one round of a watch has found.
 #[derive(Default)]
@@ -165,11 +165,11 @@ impl Observation {
             |problem: &&Problem| problem.is_fault() && problem.code != Code::NotificationFailed.row().name;
         for problem in status.problems.iter().filter(is_wanted) {
             let group = Group::Problem(problem.kind.clone());
-            if problem.text.ends_with(FURTHER) {
+            if problem.is_count() {
                 self.truncated.push(group);
                 continue;
             }
-            let service = fold(service_of(problem)).into_owned();
+            let service = fold(problem.failing_service().unwrap_or_default()).into_owned();
             let outage = Subject { service: service.clone(), ..Subject::new(Group::Down) };
             let absence = Subject::of_node(&problem.node, SERF_HEALTH);
             let causes = if self.findings.contains_key(&outage) || self.findings.contains_key(&absence) {
@@ -249,12 +249,6 @@ fn failing_instances(catalog: &Catalog, service: &str) -> Vec<Cause> {
 
 fn has_failing_instance(catalog: &Catalog, service: &str) -> bool {
     catalog.service(service).is_some_and(|entry| entry.health_counts().is_failing())
-}
-
-/// Returns the service that a problem concerns, or an empty text. The text of such a problem starts with the name.
-fn service_of(problem: &Problem) -> &str {
-    let start = problem.text.split_once(": ").map(|(start, _)| start);
-    start.filter(|start| problem.node.is_empty() && !start.contains(' ')).unwrap_or_default()
 }
 
 /// Describes a failing service. It leaves out the output of checks, which may be confidential.
