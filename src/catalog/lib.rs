@@ -95,7 +95,7 @@ pub use model::proxy::{InvalidMesh, Proxy, ProxySettings, Upstream as ProxyUpstr
 pub use model::record::{Check, Health, Locality, Node, Service, ServiceAddress, Status, Weights};
 pub use model::service_name::ServiceName;
 pub use model::service_role::{Holders, ServiceRole};
-pub use model::source::SOURCE_KEY;
+pub use model::source::{SOURCE_KEY, container_in, container_source};
 pub use model::text::{Key, Text, fold, fold_key};
 pub use query::{
     Exclusion, Failover, FailoverTarget, InvalidTemplate, Query, QueryNotFound, QueryResult, QueryWrite,

@@ -51,7 +51,12 @@ pub(crate) const BUCKETS: usize = 256;
 
 /// Part of the reason why a server is rejected if another datacenter has the name of its own. Servers look for it in
 /// refusals, so it must stay the same in all versions.
-pub(crate) const TWO_DATACENTERS: &str = "belong to two datacenters with the name";
+const TWO_DATACENTERS: &str = "belong to two datacenters with the name";
+
+/// Returns whether a member has refused a server because it knows another datacenter with the same name.
+pub(crate) fn is_datacenter_conflict(refusal: &str) -> bool {
+    refusal.contains(TWO_DATACENTERS)
+}
 
 #[derive(Clone)]
 pub(crate) struct MemberTable {

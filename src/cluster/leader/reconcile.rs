@@ -21,10 +21,11 @@ pub enum FailureConfidence {
 const SERVER_SERVICE: &str = "consul";
 const ALIVE: &str = "Agent alive and reachable";
 const NOT_ALIVE: &str = "Agent not live or unreachable";
-/// Output of the health check while a failure is unconfirmed. The check keeps its last status.
-const UNCONFIRMED: &str = "Unconfirmed: the agent does not respond, but the fault may be in the network of the \
-                            servers; this is its last known status. If it has really failed, run `lictor operator \
-                            confirm-failed`";
+/// Start of the output of the health check while a failure is unconfirmed. The check keeps its last status, so the stored
+/// output is all that a later leader knows of this.
+const UNCONFIRMED: &str = "Unconfirmed: ";
+const UNCONFIRMED_ADVICE: &str = "the agent does not respond, but the fault may be in the network of the servers; \
+    this is its last known status. If it has really failed, run `lictor operator confirm-failed`";
 
 /// Returns the next command that corrects the rows of this server.
 pub fn reconcile_own(catalog: &Catalog, own: &Member) -> Option<Command> {
@@ -135,8 +136,8 @@ fn alive(catalog: &Catalog, member: &Member) -> Option<Command> {
 fn failed(entry: &NodeEntry, confidence: FailureConfidence) -> Option<Command> {
     let check = match (serf_health(entry), confidence) {
         (Some(check), _) if check.status == Status::Critical => return None,
-        (Some(check), FailureConfidence::Unconfirmed) if &*check.output == UNCONFIRMED => return None,
-        (Some(check), FailureConfidence::Unconfirmed) => health_check(check.status.clone(), UNCONFIRMED),
+        (Some(check), FailureConfidence::Unconfirmed) if is_unconfirmed(check) => return None,
+        (Some(check), FailureConfidence::Unconfirmed) => unconfirmed_check(check.status.clone()),
         _ => critical_check(),
     };
     Some(register_check(entry, check))
@@ -153,7 +154,15 @@ fn register_check(entry: &NodeEntry, check: Check) -> Command {
 }
 
 fn is_passing(check: &Check) -> bool {
-    check.status == Status::Passing && !check.output.starts_with("Unconfirmed: ")
+    check.status == Status::Passing && !is_unconfirmed(check)
+}
+
+fn unconfirmed_check(status: Status) -> Check {
+    health_check(status, &format!("{UNCONFIRMED}{UNCONFIRMED_ADVICE}"))
+}
+
+fn is_unconfirmed(check: &Check) -> bool {
+    check.output.starts_with(UNCONFIRMED)
 }
 
 fn critical_check() -> Check {

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     coordinates::CoordinateError,
     identity::{Id, key},
-    member_table::{Entry, TWO_DATACENTERS},
+    member_table::{Entry, is_datacenter_conflict},
     settings::{DATACENTER_ID, JournalEntry, Kind, Settings},
     wire::{
         item::{Item, Record},
@@ -164,7 +164,7 @@ impl Machine {
                 self.apply_join_reply(to, clock, whole, &buckets, rows, now)
             }
             Ok(Reply::Refused(text)) => {
-                if is_first && text.contains(TWO_DATACENTERS) && self.introduce_datacenter(caller, to, now) {
+                if is_first && is_datacenter_conflict(&text) && self.introduce_datacenter(caller, to, now) {
                     return;
                 }
                 Err(text)

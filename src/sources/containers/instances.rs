@@ -17,7 +17,7 @@ use super::{
     settings::Settings,
 };
 use crate::instance::{self, shown};
-use lictor_catalog::{Map, NamedPort, PORTS_MAX, Service, ServiceAddress, Text};
+use lictor_catalog::{Map, NamedPort, PORTS_MAX, Service, ServiceAddress, Text, container_source};
 use lictor_check::Definition;
 use lictor_local::{Copied, add_tagged_addresses};
 
@@ -314,7 +314,7 @@ impl<'a> Reader<'a> {
 
     /// Returns the labels without a meaning of their own. Environment variables are left out, because they may be secrets.
     fn meta(&mut self, group: &Group, number: u16) -> Option<Map<Text>> {
-        let (labels, source) = (self.labels, format!("container {}", self.container.name));
+        let (labels, source) = (self.labels, container_source(&self.container.name));
         // A key in lower case is metadata, too, unless only such keys name the container.
         let is_meta = |label: &&Label| !label.has_meaning() || !label.is_exact() && labels.has_exact_name;
         let is_own = |label: &&Label| !label.is_variable && label.port.is_none_or(|port| port == number);

@@ -15,6 +15,7 @@ use crate::{
     instance::Fault,
     plan::{Step, plan},
 };
+use lictor_catalog::container_in;
 use lictor_cluster::{Cluster, now, problems::Code};
 use lictor_io::{backoff::Backoff, net::Stream, supervisor::Job};
 use lictor_local::Registrations;
@@ -187,7 +188,7 @@ impl Follower {
                         let service = instance.service.name.to_string();
                         let why = format!("a file or a client has registered its ID {id:?}");
                         let text = format!("the {source} is not registered as {service}: {why}");
-                        let name = source.strip_prefix("container ");
+                        let name = container_in(source);
                         if let Some(report) = reports.iter_mut().find(|report| name == Some(&*report.name)) {
                             report.faults.push(Fault { service, text });
                         }

@@ -11,7 +11,7 @@ pub const EXTERNAL_META: &str = "external-node";
 /// The key that the leader of consul-esm locks.
 pub const ESM_LOCK: &str = "consul-esm/leader";
 /// Start of the output of a check that the leader's settings forbid. So all servers know it, and so does the next leader.
-pub const REFUSED: &str = "Not checked: ";
+const REFUSED: &str = "Not checked: ";
 /// The types of the checks that send a probe over the network.
 const PROBE_TYPES: [&str; 5] = ["http", "tcp", "udp", "grpc", "h2ping"];
 
@@ -63,7 +63,17 @@ pub fn has_only_pings(entry: &NodeEntry) -> bool {
 
 /// Returns why the leader has refused the last probe of a check, if it has.
 pub fn refusal(check: &Check) -> Option<&str> {
-    check.output.strip_prefix(REFUSED)
+    refusal_in(&check.output)
+}
+
+/// Returns the output of a check whose probe the leader refuses.
+pub fn refusal_output(reason: &str) -> String {
+    format!("{REFUSED}{reason}")
+}
+
+/// Returns the reason in an output of [`refusal_output`].
+pub fn refusal_in(output: &str) -> Option<&str> {
+    output.strip_prefix(REFUSED)
 }
 
 /// Returns why the servers do not run a check of a node. `None` if they run it, if an agent does, or if it asks for

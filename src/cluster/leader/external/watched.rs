@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::selection::{REFUSED, has_run, refusal};
+use super::selection::{has_run, refusal, refusal_in, refusal_output};
 use lictor_catalog::{Check, Command, Op, RowVerb, Service, Status};
 use lictor_check::{Definition, GuardedResult, ProbeResult, StatusDebouncer, cut_output};
 
@@ -96,7 +96,7 @@ impl Watched {
         let own = match own {
             GuardedResult::Hindered => return Step::Repeat,
             GuardedResult::Forbidden(reason) => {
-                let output = format!("{REFUSED}{}", cut_output(&reason.to_string(), REASON_BYTES_MAX));
+                let output = refusal_output(&cut_output(&reason.to_string(), REASON_BYTES_MAX));
                 return self.write(ProbeResult { status: self.check.status.clone(), output }, now);
             }
             // Otherwise one failed lookup would make a check critical that no later probe can repair.
@@ -130,7 +130,7 @@ impl Watched {
     }
 
     fn write(&mut self, ProbeResult { status, output }: ProbeResult, now: Instant) -> Step {
-        let is_refused = output.starts_with(REFUSED);
+        let is_refused = refusal_in(&output).is_some();
         let interval = if is_refused { &self.check.interval } else { &self.definition.interval_text }.clone();
         let is_urgent = status != self.check.status
             || is_refused != refusal(&self.check).is_some()

@@ -12,7 +12,7 @@ use crate::http::{
 use lictor_catalog::{
     Check, Service, Status,
     acl::Resource::{self, Node},
-    fold,
+    container_in, container_source, fold,
 };
 use lictor_check::cut_output;
 use lictor_cluster::problems::Code;
@@ -34,7 +34,7 @@ pub(super) fn find(call: &Call) -> Option<ExplainedContainer> {
     let by_id = || all.iter().find(|other| name.len() >= SHORT_ID_CHARS && other.id.starts_with(name));
     let mut container = all.iter().find(|other| other.name == name).or_else(by_id)?.clone();
 
-    let source = format!("container {}", container.name);
+    let source = container_source(&container.name);
     let (services, checks) = (call.api.registrations.services(), call.api.registrations.checks());
     let own = services.iter().filter(|service| service.source() == Some(&*source));
     container.instances = own.map(|service| instance(call, service, &checks)).collect();
@@ -124,7 +124,7 @@ pub(super) async fn add_notes(call: &Call, has_server: bool, explanation: &mut E
 }
 
 fn is_of_container(instance: &ExplainedInstance) -> bool {
-    instance.source.starts_with("container ")
+    container_in(&instance.source).is_some()
 }
 
 /// Returns a note if projects of Compose on different hosts have given their services the same name. Each agent reports

@@ -4,6 +4,7 @@ mod connection;
 mod containers;
 mod elsewhere;
 mod kubernetes;
+mod note;
 mod sandbox;
 mod unchecked;
 
@@ -19,6 +20,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::{Instant, timeout};
 use tokio_stream::StreamExt;
 
+use self::note::NoteKind;
 use crate::http::{
     containers::ExplainedContainer,
     request::Call,
@@ -30,14 +32,13 @@ use lictor_catalog::{
     acl::{Operation, Resource},
     fold, msgpack,
 };
-use lictor_cluster::{is_external_note, problems};
+use lictor_cluster::problems;
 use lictor_dns::{
     ConditionStatus, ExplainedCheck, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation,
     Subject, Viewpoint,
 };
 use lictor_io::net::reachable_address;
-use lictor_rpc as rpc;
-use lictor_rpc::HttpRequest;
+use lictor_rpc::{self as rpc, HttpRequest};
 
 pub const ROUTES: &[Route] = &[
     Route::get("/v1/agent/explain", Objects, |call| Box::pin(explain(call)))
@@ -49,9 +50,6 @@ pub const ROUTES: &[Route] = &[
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of the parameter `from`. A longer one is an error.
 const SERVICE_BYTES_MAX: usize = 256;
-
-/// Start of each note about a problem.
-const PROBLEM: &str = "problem of ";
 
 async fn explain(call: Call) -> Outcome {
     let (about, container) = (call.api.agent.about(), containers::find(&call));
@@ -127,7 +125,7 @@ async fn explain(call: Call) -> Outcome {
 
 /// Returns whether a note of a server also holds for the agent that has asked it.
 fn is_passed_on(note: &str) -> bool {
-    note.starts_with(PROBLEM) || note.starts_with(sandbox::NOTE) || is_external_note(note)
+    NoteKind::of(note) != NoteKind::Local
 }
 
 /// Returns an explanation, with the further key `Container` if the name is that of a container.
@@ -136,7 +134,8 @@ fn reply(explanation: &Explanation, container: Option<ExplainedContainer>) -> Ou
         None => serde_json::to_vec(explanation),
         Some(container) => serde_json::to_value(explanation).and_then(|mut value| {
             // Servers send their problems only as notes.
-            let name_has_problem = explanation.notes.iter().any(|note| note.starts_with(PROBLEM));
+            let name_has_problem =
+                explanation.notes.iter().any(|note| NoteKind::of(note) == NoteKind::Problem);
             value["Container"] = serde_json::to_value(ExplainedContainer { name_has_problem, ..container })?;
             serde_json::to_vec(&value)
         }),
@@ -277,9 +276,7 @@ fn add_problems(call: &Call, explanation: &mut Explanation) {
             || copied.contains(&&*problem.node)
         {
             let (node, text) = super::operator::problems::visible(call, &problem);
-            explanation
-                .notes
-                .push(format!("{PROBLEM}{}: {text}", if node.is_empty() { "an agent" } else { node }));
+            explanation.notes.push(note::of_problem(if node.is_empty() { "an agent" } else { node }, text));
         }
     }
 }

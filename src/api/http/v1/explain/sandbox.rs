@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use super::note;
 use crate::http::{request::Call, v1::operator::problems::NAMES_SHOWN};
 use lictor_catalog::{fold, syntax::first_names};
 use lictor_dns::Explanation;
 use lictor_io::systemd::{SANDBOX, SANDBOX_TAG};
-
-/// Start of the note.
-pub(super) const NOTE: &str = "script checks (";
 
 /// Adds the note on a server of the instances' datacenter. Other agents get it from there, because a replica lacks checks.
 pub(super) fn add_note(call: &Call, explanation: &mut Explanation) {
@@ -33,6 +31,6 @@ pub(super) fn add_note(call: &Call, explanation: &mut Explanation) {
     }
     if !scripts.is_empty() {
         let names = first_names(&Vec::from_iter(scripts), NAMES_SHOWN);
-        explanation.notes.push(format!("{NOTE}{names}) run in {SANDBOX}"));
+        explanation.notes.push(note::of_sandbox(&names, SANDBOX));
     }
 }
