@@ -171,7 +171,7 @@ impl Shared {
         spawn_until(tasks, stop, zones::watch(self.settings.zones.clone(), dns.clone(), supervisor.clone()));
         let server_tls = identity.server.then(|| tls.clone());
         spawn_until(tasks, stop, certificates::watch(self.tls.clone(), server_tls, supervisor.clone()));
-        spawn_until(tasks, stop, interfaces::watch(dns.clone()));
+        spawn_until(tasks, stop, interfaces::watch(dns.clone(), self.cluster.supervisor().clone()));
         spawn_until(tasks, stop, self.settings.host_recursors.clone().watch(supervisor.clone()));
     }
 

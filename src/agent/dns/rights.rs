@@ -3,19 +3,20 @@
 use std::{sync::Arc, time::Duration};
 
 use lictor_cluster::{Cluster, TokenScope, problems::Code};
-use lictor_io::clock::next_round;
+use lictor_io::driver::Driver;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Follows the rights of the token. Never returns.
 pub async fn watch(cluster: Arc<Cluster>) {
     let job = cluster.supervisor().job(Code::DnsTokenWithoutRights);
-    loop {
-        next_round(CHECK_INTERVAL).await;
+    let driver =
+        Driver::new(cluster.supervisor(), "checking the rights of the token for DNS").every(CHECK_INTERVAL);
+    let round = async move || {
         // A client agent would have to ask a server, so it does that only if its replica lacks something.
         if cluster.replica().is_some_and(|replica| !replica.state().borrow().is_filtered) {
             job.succeeded();
-            continue;
+            return;
         }
         match cluster.token_resolver().authorize(&cluster.tokens().dns(), TokenScope::Catalog).await {
             Ok(Some(rights)) if rights.is_unchecked() => {}
@@ -26,5 +27,6 @@ pub async fn watch(cluster: Arc<Cluster>) {
             // An invalid token is another problem.
             _ => job.succeeded(),
         }
-    }
+    };
+    driver.run(round).await
 }

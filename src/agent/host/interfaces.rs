@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use lictor_catalog::Network;
 use lictor_config::network_of;
 use lictor_dns::Settings;
-use lictor_io::{clock::next_round, host};
+use lictor_io::{driver::Driver, host, supervisor::Supervisor};
 
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -30,12 +30,12 @@ pub(crate) fn add_to(settings: &mut Settings) {
 }
 
 /// Updates the DNS settings when the interfaces have changed.
-pub async fn watch(settings: Arc<ArcSwap<Settings>>) {
-    loop {
-        next_round(READ_INTERVAL).await;
+pub async fn watch(settings: Arc<ArcSwap<Settings>>, supervisor: Supervisor) {
+    let driver = Driver::new(&supervisor, "reading the network interfaces").every(READ_INTERVAL);
+    let round = async move || {
         let current = settings.load_full();
         if !current.recursion.is_on() && current.host.asked_port.or(current.host.port).is_none() {
-            continue;
+            return;
         }
         let with_networks = |settings: &Settings| {
             let mut settings = settings.clone();
@@ -45,7 +45,8 @@ pub async fn watch(settings: Arc<ArcSwap<Settings>>) {
         if with_networks(&current) != *current {
             settings.rcu(|settings| with_networks(settings));
         }
-    }
+    };
+    driver.run(round).await
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use tokio::{process::Command, time::timeout};
 use super::resolv_conf::HostRecursors;
 use lictor_cluster::problems::Code;
 use lictor_dns::{CatalogState, HttpsQueries, Published, has_preferences};
-use lictor_io::{clock::next_round, net::lookup, supervisor::Supervisor};
+use lictor_io::{clock::next_round, driver::Driver, net::lookup, supervisor::Supervisor};
 
 /// Time between two lookups through the resolver of the host.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(15);
@@ -66,11 +66,10 @@ pub(crate) async fn watch_programs(host: Arc<HostRecursors>, published: Publishe
 /// Reports the recursors that stay dead. Never returns.
 pub(crate) async fn watch_recursors(dns: Arc<HttpsQueries>, supervisor: Supervisor) {
     let job = supervisor.job(Code::RecursorDead);
-    loop {
-        next_round(PROBE_INTERVAL).await;
-        match &dns.probe_failed_recursors()[..] {
-            [] => job.succeeded(),
-            dead => job.failed(Vec::from_iter(dead.iter().map(ToString::to_string)).join(", ")),
-        }
-    }
+    let driver = Driver::new(&supervisor, "probing dead recursors").every(PROBE_INTERVAL);
+    let round = async move || match &dns.probe_failed_recursors()[..] {
+        [] => job.succeeded(),
+        dead => job.failed(Vec::from_iter(dead.iter().map(ToString::to_string)).join(", ")),
+    };
+    driver.run(round).await
 }

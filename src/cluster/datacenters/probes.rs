@@ -4,7 +4,7 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::{
     datacenter::Datacenter,
@@ -13,7 +13,15 @@ use super::{
 };
 use crate::{handle::state::Cluster, problems::Code, requests::own_request::OwnRequest};
 use lictor_catalog::{Secret, Text};
-use lictor_io::{atomic_file, clock, mutex::lock, pace::STEADY, task::spawn_blocking};
+use lictor_io::{
+    atomic_file,
+    backoff::Backoff,
+    clock,
+    driver::{Driver, Run},
+    mutex::lock,
+    pace::STEADY,
+    task::spawn_blocking,
+};
 use lictor_rpc::ErrorKind;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -24,16 +32,15 @@ const OUTAGES_FILE: &str = "datacenters/outages.json";
 
 /// Probes other datacenters, and saves their outages. Never returns on a server.
 pub async fn probe_datacenters(cluster: Arc<Cluster>) {
-    let Some(datacenters) = cluster.datacenters() else { return };
-    let saves = cluster.supervisor.job(Code::DatacenterNamesNotSaved);
+    let Some(changes) = cluster.datacenters().map(|datacenters| datacenters.changes()) else { return };
+    let driver =
+        Driver::new(&cluster.supervisor, "probing other datacenters").on_change(changes).resting(STEADY);
     let path = cluster.data_dir.as_ref().map(|folder| folder.join(OUTAGES_FILE));
     let mut saved = load(path.clone()).await.unwrap_or_default();
-    *lock(&datacenters.outages) = Outages::restore(&saved, Instant::now());
-    let mut changes = datacenters.changes();
-    loop {
-        changes.mark_unchanged();
-        let next_round = sleep(PROBE_INTERVAL);
-        let rest = sleep(STEADY);
+    *lock(&cluster.datacenters.outages) = Outages::restore(&saved, Instant::now());
+    let round = async move || {
+        let next_round = Instant::now() + PROBE_INTERVAL;
+        let datacenters = &cluster.datacenters;
 
         // In a setup by hand, gossip may have forgotten the primary datacenter.
         let primary = cluster.resolver.primary_datacenter();
@@ -42,22 +49,21 @@ pub async fn probe_datacenters(cluster: Arc<Cluster>) {
             names.push(primary.clone());
         }
         lock(&datacenters.outages).retain(&names);
-        join_all(names.iter().map(|name| update_contact(datacenters, name, *name == primary))).await;
+        let probes =
+            Vec::from_iter(names.iter().map(|name| update_contact(datacenters, name, *name == primary)));
+        join_all(probes).await;
 
         let starts = lock(&datacenters.outages).starts(Instant::now());
-        let result = if starts == saved { Ok(()) } else { save(path.clone(), starts.clone()).await };
-        saves.report(&result);
-        if result.is_ok() {
+        if starts != saved {
+            if let Err(error) = save(path.clone(), starts.clone()).await {
+                return Run::Failed(error);
+            }
             saved = starts;
         }
-
-        rest.await;
-        tokio::select! {
-            // `datacenters` owns the sender, so this cannot fail.
-            _ = changes.changed() => {}
-            () = next_round, if !names.is_empty() || result.is_err() => {}
-        }
-    }
+        if names.is_empty() { Run::Done } else { Run::Again(next_round.duration_since(Instant::now())) }
+    };
+    let retries = Backoff::doubling(PROBE_INTERVAL, PROBE_INTERVAL);
+    driver.retrying(retries).reporting(Code::DatacenterNamesNotSaved).run(round).await
 }
 
 impl Datacenter {

@@ -49,7 +49,7 @@ impl Link {
         }
     }
 
-    async fn lead(&self, role: &PrimaryRole) {
+    async fn lead(self: &Arc<Self>, role: &PrimaryRole) {
         self.raft.wait_for_command_version(VERSION).await;
         while let Err(error) = self.prepare(role).await {
             tracing::debug!(%error, "cannot prepare the link to the other datacenters");
@@ -57,7 +57,7 @@ impl Link {
         }
         let follow = async {
             if !self.is_primary() {
-                self.follow(role).await;
+                self.clone().follow(role.clone()).await;
             }
         };
         tokio::join!(follow, self.keep_contact(), self.watch());

@@ -1,8 +1,8 @@
 //! Sends the outbox of a secondary datacenter to the primary one, and stores the copies in the responses.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{
     link::{Link, LinkError, now},
@@ -10,14 +10,16 @@ use super::{
 };
 use crate::problems::Code;
 use lictor_catalog::{
-    Subscribe, Table, Topic, Watcher,
+    Subscribe, Subscription, Table, Topic,
     federation::{CopyStep, DataVersion, FederationWrite, GlobalData, PrimaryRole},
     msgpack, wait_until,
 };
 use lictor_io::{
     backoff::Backoff,
+    driver::{Driver, Run},
     mutex::lock,
     pace::{MODERATE, QUICK, SLOW},
+    supervisor::Job,
 };
 
 /// Average time between two requests while data changes.
@@ -30,42 +32,76 @@ const QUIET_FAILURES: u32 = 3;
 /// Size in bytes at which a command with a part of a copy is complete.
 const COMMAND_BYTES: usize = 256 << 10;
 
-impl Link {
-    /// Follows the holder of this role. Never returns.
-    pub(super) async fn follow(&self, role: &PrimaryRole) {
-        let job = self.supervisor.job(Code::AclsNotCopied);
-        let mut restores = Watcher::new(&self.raft, vec![Topic::Everything]);
-        let mut known = None;
-        let mut failures = 0;
-        let mut next = Instant::now();
-        lock(&self.progress).status.is_running = true;
-        loop {
-            sleep(next.saturating_duration_since(Instant::now()).saturating_sub(INTERVAL * BURST)).await;
-            next = next.max(Instant::now()) + INTERVAL;
-            let result = tokio::select! {
-                result = self.exchange(role, known.take()) => result,
-                _ = restores.changed() => continue,
-            };
-            match result {
-                Ok(version) => {
-                    known = version;
-                    if lock(&self.progress).error.is_none() {
-                        failures = 0;
-                        job.succeeded();
-                    }
+/// What a leader remembers from one request to the next.
+struct Follower {
+    link: Arc<Link>,
+    role: PrimaryRole,
+    job: Job,
+    /// Ends when a restore replaces the catalog.
+    restored: Subscription,
+    /// The last version that has arrived.
+    known: Option<DataVersion>,
+    failures: u32,
+    /// The time of the next request, if there were no bursts.
+    next: Instant,
+}
+
+impl Follower {
+    async fn run_round(&mut self) -> Run {
+        let link = &self.link;
+        sleep(self.next.saturating_duration_since(Instant::now()).saturating_sub(INTERVAL * BURST)).await;
+        self.next = self.next.max(Instant::now()) + INTERVAL;
+        let result = tokio::select! {
+            result = link.exchange(&self.role, self.known.take()) => result,
+            _ = &mut self.restored => {
+                self.restored = link.raft.subscribe(vec![Topic::Everything]);
+                return Run::Again(Duration::ZERO);
+            }
+        };
+        match result {
+            Ok(version) => {
+                self.known = version;
+                if lock(&link.progress).error.is_none() {
+                    self.failures = 0;
+                    self.job.succeeded();
                 }
-                Err(error) => {
-                    // Until the first copy, the primary datacenter may offer no link, and `FromPrimary` reports faults.
-                    if self.raft.catalog().manages_own_hosts() || role.epoch > 0 {
-                        job.failed(&error);
-                        self.record_failure(&error, failures == QUIET_FAILURES);
-                    }
-                    let _pause_is_over =
-                        timeout(RETRIES.pause(failures), self.clients.changed(&role.name)).await;
-                    failures = failures.saturating_add(1);
+                Run::Again(Duration::ZERO)
+            }
+            Err(error) => {
+                // Until the first copy, the primary datacenter may offer no link, and `FromPrimary` reports faults.
+                if link.raft.catalog().manages_own_hosts() || self.role.epoch > 0 {
+                    self.job.failed(&error);
+                    link.record_failure(&error, self.failures == QUIET_FAILURES);
                 }
+                let pause = RETRIES.pause(self.failures);
+                self.failures = self.failures.saturating_add(1);
+                Run::Again(pause)
             }
         }
+    }
+}
+
+impl Link {
+    /// Follows the holder of this role. Never returns.
+    pub(super) async fn follow(self: Arc<Self>, role: PrimaryRole) {
+        let link = self.clone();
+        let primary = role.name.clone();
+        let driver = Driver::new(&self.supervisor, "copying from the primary datacenter").on(move || {
+            let link = link.clone();
+            let primary = primary.clone();
+            async move { link.clients.changed(&primary).await }
+        });
+        lock(&self.progress).status.is_running = true;
+        let mut follower = Follower {
+            role,
+            job: self.supervisor.job(Code::AclsNotCopied),
+            restored: self.raft.subscribe(vec![Topic::Everything]),
+            known: None,
+            failures: 0,
+            next: Instant::now(),
+            link: self,
+        };
+        driver.run(async move || follower.run_round().await).await
     }
 
     /// Sends one request, and stores its result. `known` and the result are the last version that has arrived.

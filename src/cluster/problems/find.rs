@@ -16,7 +16,7 @@ use crate::{
 use lictor_catalog::{Catalog, Check, RESTORED_SERF_HEALTH, Subscribe, Text};
 use lictor_check::HINDERED_MAX;
 use lictor_io::{
-    clock::next_round,
+    driver::Driver,
     mutex::lock,
     shortage::{Episode, REMEMBERED_FOR},
     supervisor::Failure,
@@ -246,12 +246,12 @@ pub fn affecting(cluster: &Cluster, service: &str, copied: &[&str]) -> Vec<Probl
 pub async fn report(cluster: Arc<Cluster>, further: impl Fn() -> Vec<Problem>) {
     let (node, node_id) = (cluster.identity.node_name.clone(), cluster.identity.node_id);
     let (mut sent, mut due) = (Vec::new(), Instant::now());
-    loop {
-        next_round(CHECK_INTERVAL).await;
+    let driver = Driver::new(&cluster.supervisor, "reporting problems to a server").every(CHECK_INTERVAL);
+    let round = async move || {
         cluster.shortage.test_descriptors();
         let problems = shorten(shared(&cluster).iter().chain(&further()));
         if problems == sent && (problems.is_empty() || Instant::now() < due) {
-            continue;
+            return;
         }
         let report = ProblemReport { node: node.clone(), node_id, problems: problems.clone() };
         // A server forgets a report that is not repeated.
@@ -260,7 +260,8 @@ pub async fn report(cluster: Arc<Cluster>, further: impl Fn() -> Vec<Problem>) {
             None => cluster.rpc.problems(&report).await.is_ok(),
         };
         (sent, due) = (problems, Instant::now() + REPORT_INTERVAL);
-    }
+    };
+    driver.run(round).await
 }
 
 pub(crate) fn metrics(cluster: &Cluster) -> Vec<Metric> {
