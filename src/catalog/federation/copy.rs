@@ -8,7 +8,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::records::{CopyOrigin, DataVersion, Inheritance, LinkedDatacenter, LostWrites};
+use super::{
+    copy_decision::{CopyDecision, CopyFacts, decide},
+    records::{CopyOrigin, DataVersion, Inheritance, LinkedDatacenter, LostWrites},
+};
 use crate::{
     ACLS, AclExport, AclId, AclRow, AgentsAuthority, AnyRecord, Catalog, Export, Invitation, RecordKey,
     Rotation, Table, Text, Topic,
@@ -134,10 +137,13 @@ impl GlobalData {
         let (deleted, records) = self.difference(catalog);
         let inheritance = Some(AnyRecord::Inheritance(self.inheritance.clone().into()))
             .filter(|new| catalog.differs_from(new));
-        let matters = self.changes_what_matters(catalog, &deleted, &records);
-        let adds = GlobalData::adds_what_matters(catalog, &federation.own, &records);
-        let is_same_writer = federation.copied.as_ref().is_some_and(|copied| copied.role == self.origin.role);
-        let waits = is_same_writer && !has_needed && matters;
+        let decision = decide(&CopyFacts {
+            is_same_writer: federation.copied.as_ref().is_some_and(|copied| copied.role == self.origin.role),
+            has_needed,
+            replaces_what_matters: self.changes_what_matters(catalog, &deleted, &records),
+            adds_what_matters: GlobalData::adds_what_matters(catalog, &federation.own, &records),
+        });
+        let waits = decision == CopyDecision::Wait;
 
         let mut steps = if waits {
             records.into_iter().filter(|record| cannot_go_back(catalog, record)).map(CopyStep::put).collect()
@@ -152,7 +158,7 @@ impl GlobalData {
             steps.push(CopyStep::Authority(self.authority.clone()));
         }
 
-        let is_needed = !waits && (matters || adds || !has_needed || !is_same_writer);
+        let is_needed = decision == CopyDecision::StoreAsNeeded;
         let is_state_new = waits != federation.is_waiting || self.datacenters != federation.datacenters;
         if is_needed || is_state_new || !steps.is_empty() {
             let origin = (!waits).then(|| self.origin.clone());

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{
     copy::GlobalData,
+    loss::{Loss, loss_of},
     records::{CopyOrigin, DeletedKey, Federation, Inheritance},
 };
 use crate::{AnyRecord, Catalog, RecordKey, Text, command::write::Write};
@@ -73,7 +74,8 @@ impl GlobalData {
 
     /// Returns whether it would be a loss to take these records back later.
     pub(super) fn adds_what_matters(catalog: &Catalog, own: &Text, records: &[AnyRecord]) -> bool {
-        records.iter().any(|record| matters(&(Some(record.clone()), catalog.record(&record.key())), own, 0))
+        let loss = |record: &AnyRecord| loss_of(Some(record), catalog.record(&record.key()).as_ref(), own, 0);
+        records.iter().any(|record| loss(record) != Loss::Harmless)
     }
 
     fn replacements(
@@ -96,7 +98,8 @@ impl GlobalData {
         all.extend(own_logins.into_values().map(|own| (Some(own), None)));
 
         let own = catalog.federation().map(|federation| federation.own.clone()).unwrap_or_default();
-        all.retain(|replacement| matters(replacement, &own, self.origin.current_at));
+        let now = self.origin.current_at;
+        all.retain(|(before, after)| loss_of(before.as_ref(), after.as_ref(), &own, now) != Loss::Harmless);
         all
     }
 }
@@ -136,37 +139,6 @@ impl Write<'_> {
                 federation.deletions.truncate(DELETIONS_MAX);
             });
         }
-    }
-}
-
-/// Returns whether a replacement in the datacenter `own` could be a loss. Its own hosts never go back, and agents repeat what they
-/// report about themselves. `now` is in nanoseconds since 1970.
-fn matters(replacement: &Replacement, own: &Text, now: u64) -> bool {
-    use AnyRecord::{AclTokens, Invitations};
-    match replacement {
-        (Some(AclTokens(token)), _) | (_, Some(AclTokens(token))) if token.host.is_none() => {
-            !token.is_expired(now)
-        }
-        (Some(AclTokens(before)), Some(AclTokens(after))) => {
-            let hosts = before.host.as_ref().zip(after.host.as_ref());
-            hosts.is_some_and(|(old, new)| {
-                let has_other_rights = before.links != after.links || before.roles != after.roles;
-                match old.datacenter == *own {
-                    _ if new.is_removed || new.is_for_replication => false,
-                    true => has_other_rights && !old.is_removed,
-                    false => has_other_rights || old.is_removed || old.services != new.services,
-                }
-            })
-        }
-        (Some(AclTokens(token)), None) => token
-            .host
-            .as_ref()
-            .is_some_and(|host| host.datacenter != *own && !host.is_former && !host.is_for_replication),
-        (Some(Invitations(before)), Some(Invitations(after))) => {
-            before.is_revoked && !after.is_revoked && after.expires_at > now && !after.is_counted_in(own)
-        }
-        (Some(Invitations(_)), _) | (None, Some(AclTokens(_) | Invitations(_))) => false,
-        _ => true,
     }
 }
 

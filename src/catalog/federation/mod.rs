@@ -7,6 +7,8 @@
 //! - `role`: moves of the primary role, and the writes that need it
 
 mod copy;
+mod copy_decision;
+mod loss;
 mod losses;
 mod outbox;
 mod records;
