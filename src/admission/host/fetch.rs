@@ -14,10 +14,10 @@ use futures_util::{
     future::{BoxFuture, Either, join_all, select},
     stream::FuturesUnordered,
 };
-use lictor_catalog::Subscribe;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
+    answer_weight::{AnswerFacts, Weight, weigh},
     belief::{Answer, Claim, Doubt, Evidence, believe},
     credentials::HostCredentials,
     stored::Stored,
@@ -27,6 +27,7 @@ use crate::{
     gossip_port::{self, KeylessCaller},
     server::{Admissions, AnswerError},
 };
+use lictor_catalog::Subscribe;
 use lictor_cluster::{Server, ServerView, join::JoinAddress};
 use lictor_gossip::{Kind, Member, Status};
 use lictor_io::{mutex::lock, net::Stream};
@@ -90,9 +91,10 @@ impl Fetcher {
         heard: &[Candidate],
     ) -> (Vec<Answer>, FuturesUnordered<BoxFuture<'static, Answer>>) {
         let stored = self.credentials.stored();
-        let has_secrets = |answer: &Answer| answer.status.secrets.is_ok() && !answer.server.is_overruled;
         let mut answers = Vec::new();
         let mut asked = FuturesUnordered::new();
+
+        // Ask the nearest source.
         if let Some(server) = self.context.cluster.server().filter(|_| self.context.has_authority()) {
             // A server that does not reach its leader must not miss a change of keys meanwhile.
             asked.push(self.clone().ask_own_catalog(server.clone(), request.clone()).boxed());
@@ -105,10 +107,12 @@ impl Fetcher {
             }
             answers.push(answer);
         }
-        if !asks_all && answers.iter().any(|answer| has_secrets(answer) && answer.is_known(&stored)) {
+        if !asks_all && answers.iter().any(|answer| answer.status.secrets.is_ok() && answer.is_known(&stored))
+        {
             return (answers, asked);
         }
 
+        // Ask all servers, until an answer is enough.
         let remembered = self.all_servers(further).await;
         let heard = heard.iter().filter(|server| !remembered.contains(server));
         asked.extend(heard.map(|server| self.ask(*server, request, false)));
@@ -119,14 +123,20 @@ impl Fetcher {
             let is_neighbour = self.asks_primary() && answer.is_from(Kind::Lan);
             let is_named = answer.server.from.is_some_and(|from| further.contains(&from));
             answer.server.is_overruled = needs_primary && is_neighbour && !is_named;
-            // The neighbours of a server that has lost the primary datacenter answer sooner than that.
-            let is_enough = answer.is_known(&stored) && !(is_neighbour && answer.is_no_news(&stored));
-            // Without gossip, only the validity matters, and any server may object.
-            let has_gossip = self.context.pool.ended().borrow().is_none();
-            if answer.status.validity.is_some_and(|validity| validity != HostValidity::Good) {
-                deadline = Instant::now();
-            } else if has_gossip && has_secrets(&answer) && (is_enough || stored.secrets.is_none()) {
-                deadline = deadline.min(Instant::now() + OTHERS_WAIT);
+            let weight = weigh(&AnswerFacts {
+                objects: answer.status.validity.is_some_and(|validity| validity != HostValidity::Good),
+                has_secrets: answer.status.secrets.is_ok(),
+                is_known: answer.is_known(&stored),
+                is_from_neighbour: is_neighbour,
+                is_no_news: answer.is_no_news(&stored),
+                is_overruled: answer.server.is_overruled,
+                host_has_secrets: stored.secrets.is_some(),
+                host_has_gossip: self.context.pool.ended().borrow().is_none(),
+            });
+            match weight {
+                Weight::Objection => deadline = Instant::now(),
+                Weight::Sufficient => deadline = deadline.min(Instant::now() + OTHERS_WAIT),
+                Weight::Insufficient => {}
             }
             answers.push(answer);
         }

@@ -6,6 +6,7 @@
 //!
 //! Gossip only says when to ask, and how far each host is.
 
+mod answer_weight;
 mod belief;
 pub(crate) mod certificate;
 mod credentials;

@@ -1,6 +1,7 @@
 //! The loop that keeps an invited agent current: it decides when to ask the servers, and uses what it believes of their answers.
 
 mod apply;
+mod need;
 mod removals;
 mod report;
 mod wan_keys;
@@ -13,14 +14,12 @@ use std::{
 };
 
 use tokio::{
-    sync::{
-        broadcast::{self},
-        watch,
-    },
+    sync::{broadcast, watch},
     task::JoinSet,
     time::{sleep, timeout},
 };
 
+use self::need::{Need, NeedFacts};
 use super::{
     belief::Answer,
     credentials::{Hint, HostCredentials},
@@ -33,6 +32,7 @@ use lictor_catalog::{HostAgent, Secret, Subscribe, Table, changes_of};
 use lictor_cluster::{ServerView, now, problems::Code};
 use lictor_gossip::{Kind, OpenError, Pool, Status, UserEvent};
 use lictor_io::{
+    backoff::Backoff,
     driver::Run,
     mutex::lock,
     pace::{PATIENT_RETRIES, QUICK, SLOW, STEADY, URGENT_RETRIES},
@@ -264,36 +264,48 @@ impl Follower {
             (self.announced, self.attempts) =
                 ((number, now() + SPREAD_PER_MEMBER * fastrand::u32(..=members)), 0);
         }
-        let is_behind = announced > own.map(|own| own.number)
-            || own.is_some_and(|own| own.are_managed && !self.has_credential);
+
         let is_rejected = self.rejections.borrow_and_update().has_changed();
         let inquiry = self.inquiry(is_rejected);
-        let is_lost = self.asked_at.is_none() || self.is_lost();
-        // Servers test late hosts with the new key. That must not make a fleet skip its pauses.
-        let expects_key = is_behind && self.fetcher.context.is_in_fleet();
-        let is_alarmed = self.has_unreadable_packets() && !expects_key || is_rejected && inquiry.is_some();
-        let needs_secrets = is_behind || is_lost;
-        let is_urgent = needs_secrets || inquiry.is_some();
-        if !is_urgent && !is_alarmed && (announced.is_none() || self.unreported().is_none()) {
-            self.attempts = 0;
-            self.search_at = None;
-            return self.fetches.succeeded();
-        }
-        if !is_behind && !is_alarmed && !self.may_search() {
+        let lacks_credential = own.is_some_and(|own| own.are_managed && !self.has_credential);
+        let facts = NeedFacts {
+            is_behind: announced > own.map(|own| own.number) || lacks_credential,
+            is_lost: self.asked_at.is_none() || self.is_lost(),
+            has_inquiry: inquiry.is_some(),
+            is_rejected,
+            has_unreadable_packets: self.has_unreadable_packets(),
+            is_in_fleet: self.fetcher.context.is_in_fleet(),
+            has_news: announced.is_some() && self.unreported().is_some(),
+        };
+        let (is_due, asks_all) = match need::decide(&facts) {
+            Need::Alarm => (true, true),
+            Need::Update { asks_all } => (self.has_paused(URGENT_RETRIES), asks_all),
+            Need::Search => (self.may_search() && self.has_paused(URGENT_RETRIES), true),
+            Need::Report => (self.may_search() && self.has_paused(PATIENT_RETRIES), false),
+            Need::Nothing => {
+                self.attempts = 0;
+                self.search_at = None;
+                return self.fetches.succeeded();
+            }
+        };
+        if !is_due {
             return;
         }
-        let retries = if is_urgent { URGENT_RETRIES } else { PATIENT_RETRIES };
-        let pause = self.attempts.checked_sub(1).map_or(Duration::ZERO, |attempts| retries.pause(attempts));
-        if is_alarmed || now() >= self.announced.1 && self.asked_at.is_none_or(|at| now() >= at + pause) {
-            let asks_all = is_lost || is_alarmed || inquiry.is_some();
-            let request = SecretsRequest { inquiry, ..self.request(!needs_secrets) };
-            match self.fetch(&request, asks_all, &[]).await {
-                Err(error) if is_behind || matches!(error, NoSecrets::Refused(_)) => {
-                    self.fetches.failed(error)
-                }
-                _ => self.fetches.succeeded(),
+
+        let needs_secrets = facts.is_behind || facts.is_lost;
+        let request = SecretsRequest { inquiry, ..self.request(!needs_secrets) };
+        match self.fetch(&request, asks_all, &[]).await {
+            Err(error) if facts.is_behind || matches!(error, NoSecrets::Refused(_)) => {
+                self.fetches.failed(error)
             }
+            _ => self.fetches.succeeded(),
         }
+    }
+
+    /// Returns whether the pauses after the last announcement and after the last attempt are over.
+    fn has_paused(&self, retries: Backoff) -> bool {
+        let pause = self.attempts.checked_sub(1).map_or(Duration::ZERO, |attempts| retries.pause(attempts));
+        now() >= self.announced.1 && self.asked_at.is_none_or(|at| now() >= at + pause)
     }
 
     /// Returns whether it is this agent's turn to ask. In an outage, all client agents miss the servers together.
