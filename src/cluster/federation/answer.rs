@@ -5,6 +5,7 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::{
+    caller::{Caller, CallerFacts, identify},
     link::{Link, LinkError, now},
     messages::{Action, CHANGE_WAIT, COPY_TIMEOUT, Follow, Greeting, Outcome, Request, Response},
 };
@@ -83,28 +84,27 @@ impl Link {
         Ok(LinkReply { body: body.into(), has_secrets })
     }
 
-    /// Checks that the sender is a server of the datacenter in its greeting. TLS has refused the certificates of removed servers.
+    /// Checks that the sender is a server of the datacenter in its greeting.
     fn admit(&self, call: &LinkCall, greeting: &Greeting) -> Result<(), Refusal> {
         let catalog = self.raft.catalog();
         let name = &greeting.datacenter;
-        if !self.is_invited() || self.raft.command_version() < VERSION {
-            return Err(Refusal::NotUpgraded);
-        }
-        if !self.others().contains(name) {
-            return Err(Refusal::Removed(name.clone()));
-        }
         let key = call.forwarded_key.unwrap_or(call.peer_key);
-        let is_proved = call.forwarded_key.is_none()
-            || has_server_key(&catalog, &self.identity.datacenter, call.peer_key);
-        // A server may have joined during a cut. During a rotation, its certificate may be forged instead.
         let linked = catalog.federation().and_then(|federation| federation.datacenters.get(name));
-        let may_be_new =
-            linked.is_some_and(|linked| linked.id == greeting.id) && !catalog.rotation().is_running();
-        match is_proved
-            && (has_server_key(&catalog, name, key) || may_be_new && !is_removed_key(&catalog, key))
-        {
-            true => Ok(()),
-            false => Err(Refusal::UnknownServer(name.clone())),
+        let caller = identify(&CallerFacts {
+            has_link: self.is_invited() && self.raft.command_version() >= VERSION,
+            is_invited_datacenter: self.others().contains(name),
+            has_stored_id: linked.is_some_and(|linked| linked.id == greeting.id),
+            has_unknown_forwarder: call.forwarded_key.is_some()
+                && !has_server_key(&catalog, &self.identity.datacenter, call.peer_key),
+            has_known_key: has_server_key(&catalog, name, key),
+            has_removed_key: is_removed_key(&catalog, key),
+            is_rotating: catalog.rotation().is_running(),
+        });
+        match caller {
+            Caller::KnownServer | Caller::NewServer => Ok(()),
+            Caller::Unproved => Err(Refusal::UnknownServer(name.clone())),
+            Caller::RemovedDatacenter => Err(Refusal::Removed(name.clone())),
+            Caller::NoLink => Err(Refusal::NotUpgraded),
         }
     }
 

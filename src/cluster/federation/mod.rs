@@ -7,6 +7,7 @@
 //! - `take_role`: the operator's commands
 
 mod answer;
+mod caller;
 mod clients;
 mod deposed;
 mod duties;

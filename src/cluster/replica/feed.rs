@@ -25,6 +25,7 @@ use uuid::Uuid;
 
 use super::{
     coordinates::{CoordinateFeed, Sent},
+    next_step::{FeedFacts, Position, SharedBatch, Step, next_step},
     pace::{self, Pace},
     source::Source,
     transfers::Transfers,
@@ -504,41 +505,42 @@ impl Follower {
             let newest = self.newest.borrow_and_update().clone();
             let catalog = self.feed.0.source.catalog();
             let index = catalog.index();
-            let batch = match self.at.map(|(_, index)| index) {
-                Some(known) if known > index => {
-                    let confirmed = self.feed.confirmed();
-                    if self.feed.is_lagging(confirmed) {
-                        return Ok(Next::End);
-                    } else if confirmed >= Some(start + BEHIND_MAX) {
-                        // The content may still be equal, because parts of a catalog skip the indexes of other writes.
-                        self.at = self.at.map(|(id, _)| (id, index));
-                        (self.is_report_due, self.digest_due) = (true, start);
-                    } else {
-                        // This server may have received fewer entries than the one that the follower had before.
-                        sleep(RAPID).await;
-                    }
+            let step = next_step(&FeedFacts {
+                position: self.position(index, start),
+                shared: newest.as_ref().map(|batch| SharedBatch {
+                    from: batch.from,
+                    index: batch.indexes.index,
+                    is_complete: batch.is_complete,
+                    has_digest: batch.digests.is_some(),
+                    is_new_report: batch.report > self.reported,
+                }),
+                needs_digest,
+                is_report_due: self.is_report_due,
+            });
+            let batch = match step {
+                Step::SendComplete => self.feed.complete_copy(catalog).await?,
+                Step::SendMissed(known) => self.feed.missed_changes(catalog, known, needs_digest).await?,
+                Step::SendShared => {
+                    let shared = newest.expect("this step needs a shared batch");
+                    self.is_report_due = false;
+                    self.reported = self.reported.max(shared.report);
+                    return Ok(Next::Batch(shared));
+                }
+                Step::WaitForBatch => {
+                    self.newest.changed().await.map_err(|_| "the server stops")?;
                     continue;
                 }
-                Some(known) => {
-                    let is_ahead = newest.as_ref().is_some_and(|newest| newest.indexes.index > known);
-                    let is_next = |newest: &Arc<Batch>| {
-                        let is_report = newest.report > self.reported && newest.indexes.index == known;
-                        let fits = !newest.is_complete && (newest.digests.is_some() || !needs_digest);
-                        fits && (newest.continues(known) || is_report)
-                    };
-                    if let Some(newest) = newest.filter(is_next) {
-                        (self.is_report_due, self.reported) = (false, self.reported.max(newest.report));
-                        return Ok(Next::Batch(newest));
-                    }
-                    if !self.is_report_due && !is_ahead && !needs_digest {
-                        if self.newest.changed().await.is_err() {
-                            return Err("the server stops".into());
-                        }
-                        continue;
-                    }
-                    self.feed.missed_changes(catalog, known, needs_digest).await?
+                Step::WaitForCatalog => {
+                    sleep(RAPID).await;
+                    continue;
                 }
-                None => self.feed.complete_copy(catalog).await?,
+                Step::Compare => {
+                    self.at = self.at.map(|(id, _)| (id, index));
+                    self.is_report_due = true;
+                    self.digest_due = start;
+                    continue;
+                }
+                Step::End => return Ok(Next::End),
             };
             let transfers = &self.feed.0.common.transfers;
             if batch.is_complete && !transfers.start(self.id, Instant::now() + REPORT_INTERVAL).await {
@@ -547,6 +549,19 @@ impl Follower {
             // The batch may have been encoded earlier for another follower.
             self.is_report_due = batch.indexes.index < index;
             return Ok(Next::Batch(batch));
+        }
+    }
+
+    /// Compares the replica with a catalog at `index`. The follower has waited since `start`.
+    fn position(&self, index: u64, start: Instant) -> Position {
+        match self.at {
+            None => Position::NoReplica,
+            Some((_, known)) if known <= index => Position::At(known),
+            Some(_) => {
+                let confirmed = self.feed.confirmed();
+                let has_waited = confirmed >= Some(start + BEHIND_MAX);
+                Position::Ahead { server_lags: self.feed.is_lagging(confirmed), has_waited }
+            }
         }
     }
 }

@@ -5,6 +5,7 @@
 mod follow;
 mod publish;
 mod receive;
+mod reception;
 mod retry;
 mod save;
 

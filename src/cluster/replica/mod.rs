@@ -7,7 +7,7 @@
 //! ```
 //!
 //! - `feed`: sends changes to all followers, each change encoded only once
-//! - `pace`: decides how often changes are sent
+//! - `pace`, `next_step`: decide how often changes are sent, and what each follower gets
 //! - `transfers`: limits how many followers receive a complete copy at once
 //! - `coordinates`: adds the network coordinates of nodes, if a prepared query needs them
 //! - `follower`: receives them, and publishes the replica
@@ -23,6 +23,7 @@ mod coordinates;
 mod feed;
 mod file;
 mod follower;
+mod next_step;
 mod pace;
 pub(super) mod permitted_catalogs;
 pub(super) mod permitted_source;

@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use super::{
     MEMORY_FACTOR, Replica, ReplicaData, ReplicaState, SERVER_TIMEOUT, memory_of,
+    reception::{Reception, WaitFacts, WaitFailure, judge},
     retry::{Connected, Retry},
 };
 use crate::replica::{choice::Followed, coordinates};
@@ -27,8 +28,6 @@ use lictor_rpc::{CallError, ReplicaEnd, unpack_rows};
 const DIFFERS: &str = "the replica differs from the catalog of the servers, for example because their data directory was replaced";
 /// Larger batches are processed outside the runtime's worker threads. This is their size after compression.
 const INLINE_BYTES_MAX: usize = 8 << 10;
-/// Least time after the end of a silence in which batches confirm nothing, because the network may have held them back.
-const BACKLOG_TIME: Duration = Duration::from_secs(1);
 
 /// Why this agent stopped receiving changes from a server.
 pub(super) enum Fault {
@@ -59,6 +58,7 @@ impl Replica {
         let mut has_received = is_resumed;
         let mut has_backlog = is_resumed;
         loop {
+            // Wait for the next part.
             let mut is_between_batches = has_received && parts.is_empty();
             let was_drained = has_backlog && is_between_batches && stream.ready().now_or_never().is_none();
             let next = async {
@@ -70,21 +70,36 @@ impl Replica {
                 part = timeout(silence_max, next) => part.unwrap_or(Err(CallError::TimedOut)),
                 () = self.0.token.changed(token) => return Ok(()),
             };
-            has_backlog &= !was_drained || since.elapsed() < BACKLOG_TIME;
-            if is_between_batches && matches!(part, Err(CallError::TimedOut)) {
-                retry.search.leave(server, &self.0.rpc);
-                self.blame(server);
-                retry.silent = Some((stream, token.clone()));
-                return Err(Fault::Disconnected(CallError::TimedOut));
-            }
-            let part = part.map_err(|error| {
-                retry.search.leave(server, &self.0.rpc);
-                if matches!(error, CallError::Forbidden(_)) {
-                    return Fault::Rejected(error, stream.datacenter_id().filter(|_| self.is_direct()));
+            let reception = judge(&WaitFacts {
+                failure: part.as_ref().err().map(|error| match error {
+                    CallError::TimedOut => WaitFailure::TimedOut,
+                    CallError::Forbidden(_) => WaitFailure::Forbidden,
+                    _ => WaitFailure::Other,
+                }),
+                is_between_batches,
+                backlog_for: has_backlog.then(|| since.elapsed()),
+                was_drained,
+            });
+            has_backlog = reception == Reception::Backlog;
+            let part = match part {
+                Ok(part) => part,
+                Err(error) => {
+                    retry.search.leave(server, &self.0.rpc);
+                    if reception == Reception::Rejection {
+                        return Err(Fault::Rejected(
+                            error,
+                            stream.datacenter_id().filter(|_| self.is_direct()),
+                        ));
+                    }
+                    self.blame(server);
+                    if reception == Reception::Silence {
+                        retry.silent = Some((stream, token.clone()));
+                    }
+                    return Err(Fault::Disconnected(error));
                 }
-                self.blame(server);
-                Fault::Disconnected(error)
-            })?;
+            };
+
+            // Collect the parts of a batch.
             if part.rows.is_empty() && part.end.is_none() {
                 // The server has nothing to send yet.
                 continue;
@@ -93,6 +108,8 @@ impl Replica {
             self.check_size(bytes as u64)?;
             parts.push(part.rows);
             let Some(mut end) = part.end else { continue };
+
+            // Apply the batch.
             if let Some(datacenters) = end.datacenters.take() {
                 self.0.datacenters.send_replace(Some(datacenters));
             }
@@ -116,6 +133,8 @@ impl Replica {
                 let merged = spawn_blocking(merge).await;
                 merged.unwrap_or_else(|error| Err(Fault::Invalid(error.to_string())))?;
             }
+
+            // Publish the new state, and decide whether to stay with this server.
             retry.succeeded(&self.0.settings.datacenter);
             let memory = self.data().memory();
             let is_replaced = self.generation() != generation;
