@@ -12,7 +12,7 @@
 //! - `state`: the registry with the checks that run
 //! - `persistence`, `recent`: files in the data directory
 //! - `listeners`: the ports of this host's programs
-//! - `anti_entropy`, `sync_loop`: comparison with the catalog, and the task that writes the differences
+//! - `anti_entropy`, `sync_plan`, `sync_loop`: comparison with the catalog, its extent, and the task that writes the differences
 //! - `schedule`, `own_writes`: when everything is compared; confirmed writes that a server has not applied yet
 //! - `repair`: the early comparison after a deregistration through the catalog
 
@@ -32,6 +32,7 @@ mod repair;
 mod schedule;
 mod state;
 mod sync_loop;
+mod sync_plan;
 mod write_token;
 
 pub use causes::Cause;

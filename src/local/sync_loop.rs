@@ -21,6 +21,7 @@ use super::{
     repair::{Repairs, has_loss},
     schedule::{Outcome, Schedule},
     state::State,
+    sync_plan::{OwnCopy, Plan, plan},
     write_token::WriteToken,
 };
 use lictor_catalog::{
@@ -91,40 +92,27 @@ impl Registrations {
     /// A client agent compares with its node cache. Before a full comparison it refreshes the cache, which
     /// transfers nothing if the node is unchanged. The cache assumes that writes succeed; it is corrected after
     /// refused ones, and by the next refresh.
-    async fn sync(&self, mut scope: Scope, sync: &mut SyncState) -> Outcome {
-        let (mut outcome, mut servers_reachable) = (Outcome::Written, true);
+    async fn sync(&self, wanted: Scope, sync: &mut SyncState) -> Outcome {
         let (raft, client) = (self.cluster.raft(), self.cluster.client());
-        let is_starting =
-            now() < *sync.started.get_or_insert_with(now) + INVITED_START_TIME && self.is_invited();
-        if sync.was_cut_off {
-            scope = Scope::Everything;
-        }
-        if scope == Scope::Everything
-            && let Some(client) = client
-            && let Err(error) = client.refresh_own_node().await
-        {
-            let is_forbidden = matches!(error, CallError::Forbidden(_));
-            let token = is_forbidden.then(|| WriteToken::own(self.cluster.tokens()).origin.to_string());
-            if !is_starting && (is_forbidden || sync.must_log(now())) {
-                tracing::warn!(
-                    token,
-                    %error,
-                    "failed to read this node from a server before comparing registrations"
-                );
-            }
-            sync.error = error.to_string();
-            outcome = if is_forbidden { Outcome::Rejected } else { Outcome::Failed };
-            // If a server responded, local changes can still be written.
-            (scope, servers_reachable) = (Scope::Changed, !affects_all_calls(&error));
-        }
-        // A server with a full or hanging disk does not see what the leader has stored or removed. It therefore compares with
-        // the catalog of another server, and writes everything again.
-        let lags = scope == Scope::Everything && raft.is_some_and(|raft| raft.cannot_follow());
+        sync.started.get_or_insert_with(now);
+        let is_full = wanted == Scope::Everything || sync.was_cut_off;
+        let copy = if is_full { self.refresh_own_copy(sync).await } else { OwnCopy::Current };
+        let plan = plan(is_full, copy);
+        let (scope, mut outcome) = match plan {
+            Plan::Changes => (Scope::Changed, Outcome::Written),
+            Plan::Everything | Plan::Rewrite { .. } => (Scope::Everything, Outcome::Written),
+            Plan::ChangesAndRetryLater => (Scope::Changed, Outcome::Rejected),
+            Plan::ChangesAndRetrySoon | Plan::OnlyRetry => (Scope::Changed, Outcome::Failed),
+        };
+        let mut servers_reachable = plan != Plan::OnlyRetry;
+
+        // Find the differences.
         let node_name = &self.cluster.identity().node_name;
-        let stored_elsewhere = if lags && raft.is_some_and(|raft| !raft.is_leader()) {
-            read_node(self.cluster.rpc(), node_name, self.cluster.tokens().own()).await
-        } else {
-            None
+        let stored_elsewhere = match plan {
+            Plan::Rewrite { asks_other_server: true } => {
+                read_node(self.cluster.rpc(), node_name, self.cluster.tokens().own()).await
+            }
+            _ => None,
         };
         let name = fold(node_name);
         let entry = match raft {
@@ -148,7 +136,7 @@ impl Registrations {
             let mut difference =
                 |entry| anti_entropy::difference(&mut state.local, &node, entry, scope, tokens, now());
             let mut writes = difference(stored_elsewhere.as_deref().or(entry));
-            if lags {
+            if matches!(plan, Plan::Rewrite { .. }) {
                 writes.extend(difference(None));
             }
             let is_complete = outcome == Outcome::Written && (scope == Scope::Everything || sync.is_current);
@@ -159,6 +147,8 @@ impl Registrations {
         if scope == Scope::Everything && writes.is_empty() {
             tracing::debug!("compared with the catalog: nothing differs");
         }
+
+        // Write them.
         let commands: Vec<Command> = writes.iter().map(|write| write.command.clone()).collect();
         let are_copied = client.map_or_else(|| vec![false; commands.len()], |it| it.expect_writes(&commands));
         let (mut last_index, mut refused) = (0, BTreeSet::new());
@@ -225,6 +215,8 @@ impl Registrations {
                 }
             }
         }
+
+        // Record the result.
         sync.is_current = outcome == Outcome::Written && (scope == Scope::Everything || sync.is_current);
         sync.was_cut_off = !servers_reachable;
         self.was_cut_off.store(!servers_reachable, Ordering::Relaxed);
@@ -240,6 +232,30 @@ impl Registrations {
             client.replica().registrations_written(last_index);
         }
         outcome
+    }
+
+    /// Returns the state of the catalog with which this agent compares. A client agent first reads its node from a server.
+    async fn refresh_own_copy(&self, sync: &mut SyncState) -> OwnCopy {
+        let Some(client) = self.cluster.client() else {
+            let stuck = self.cluster.raft().filter(|raft| raft.cannot_follow());
+            return stuck.map_or(OwnCopy::Current, |raft| OwnCopy::Stuck { is_leader: raft.is_leader() });
+        };
+        let is_starting =
+            self.is_invited() && sync.started.is_some_and(|start| now() < start + INVITED_START_TIME);
+        let Err(error) = client.refresh_own_node().await else { return OwnCopy::Current };
+        let is_forbidden = matches!(error, CallError::Forbidden(_));
+        if !is_starting && (is_forbidden || sync.must_log(now())) {
+            let token = is_forbidden.then(|| WriteToken::own(self.cluster.tokens()).origin.to_string());
+            tracing::warn!(token, %error, "failed to read this node from a server before comparing registrations");
+        }
+        sync.error = error.to_string();
+        if is_forbidden {
+            OwnCopy::ReadForbidden
+        } else if affects_all_calls(&error) {
+            OwnCopy::NoServer
+        } else {
+            OwnCopy::ReadRefused
+        }
     }
 
     /// Sends a write that changes nothing. Once it is confirmed, no earlier write can still be applied. Returns whether
