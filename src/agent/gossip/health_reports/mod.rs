@@ -2,11 +2,12 @@
 //!
 //! A report is a tag of its member. So it reaches agents that start later, and older agents pass it on without using it.
 //!
-//! - `sender`: decides what this agent reports, without I/O
+//! - `sender`, `change`: decide what this agent reports, without I/O
 //! - `task`: sets the tag, and saves it for the next start
 //! - `receiver`: decides which reports of members apply, without I/O
 
 mod causes;
+mod change;
 mod receiver;
 mod sender;
 mod task;

@@ -10,6 +10,7 @@ use std::{collections::BTreeMap, time::Instant};
 
 use uuid::Uuid;
 
+use super::change::{Change, InstanceFacts, classify};
 use lictor_catalog::{Health, HealthReport, Key, NodeEntry, ReportedCause, fold_key};
 use lictor_io::health_timers::{OUTAGE_MIN, RECENT, WRITE_WAIT};
 
@@ -139,20 +140,27 @@ impl Sender {
                 self.instances.insert(id.clone(), Tracked { health, changed, is_removed: false, is_new });
             }
         }
+
         for (id, tracked) in &mut self.instances {
-            let health = own.get(id).copied().unwrap_or(Health::Critical);
-            tracked.is_removed = !own.contains_key(id);
-            if health != Health::Unknown && health != tracked.health {
-                // A first result is a change only if it cannot be compared with the catalog.
-                let is_hidden = in_outage && !tracked.is_new && !stored.contains_key(id);
-                let is_change = tracked.health != Health::Unknown || tracked.is_removed || is_hidden;
-                tracked.changed = is_change.then_some(now);
-                tracked.health = health;
-            }
+            let current = own.get(id).copied();
+            tracked.is_removed = current.is_none();
+            let is_stored = stored.contains_key(id);
+            let facts =
+                InstanceFacts { current, last: tracked.health, in_outage, is_new: tracked.is_new, is_stored };
+            tracked.changed = match classify(&facts) {
+                Change::None => continue,
+                Change::FirstResult => None,
+                Change::Hidden | Change::Health | Change::Removal => Some(now),
+            };
+            tracked.health = current.unwrap_or(Health::Critical);
         }
+
+        // A removed instance is kept while another agent may still return it.
         let start = self.outage_start.unwrap_or(now);
-        self.instances.retain(|id, it| {
-            !it.is_removed || in_outage && stored.contains_key(id) || !it.is_new && it.has_changed(start)
+        self.instances.retain(|id, tracked| {
+            let is_in_catalog = in_outage && stored.contains_key(id);
+            let may_be_in_replicas = !tracked.is_new && tracked.has_changed(start);
+            !tracked.is_removed || is_in_catalog || may_be_in_replicas
         });
     }
 
