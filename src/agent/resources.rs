@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::sockets::activation::Activation;
-use lictor_api::http::{Pending, WatchTest};
+use lictor_api::http::Pending;
+use lictor_client::routes::WatchTest;
 use lictor_cluster::node::data_dir::DataDir;
 use lictor_config::agent::Reloadable;
 use lictor_io::{net::tls::Tls, telemetry};

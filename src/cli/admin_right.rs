@@ -3,9 +3,10 @@
 use serde_json::{Value, json};
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, ResultExt},
 };
+use lictor_client::Request;
 
 const MISSING: &str = "This command creates a token, which needs the permission acl:write. Run it with sudo on the host with admin.token, \
                        or pass such a token with -token-file.";

@@ -9,10 +9,11 @@ use std::{
 };
 
 use clap::Args;
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use super::failure::{Failure, Outcome, ResultExt};
+use lictor_client::Response;
 use lictor_io::{
     host::{self, Output},
     telemetry::escape_controls,
@@ -39,6 +40,17 @@ impl OutputFormat {
 
     pub fn is_json(&self) -> bool {
         self.format.as_deref() == Some("json")
+    }
+
+    /// Prints the body of a response if the format is JSON, and otherwise passes the parsed body to `pretty`. `what` is the
+    /// start of the error for an invalid body.
+    pub fn print<T: DeserializeOwned>(
+        &self,
+        response: &Response,
+        what: &str,
+        pretty: impl FnOnce(T) -> Outcome,
+    ) -> Outcome {
+        if self.is_json() { print_json(&response.body) } else { pretty(response.read().context(what)?) }
     }
 }
 

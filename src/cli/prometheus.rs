@@ -13,13 +13,14 @@ use serde_json::Value;
 use crate::{
     acl::programs::create_secret,
     admin_right,
-    client::{Client, Request},
+    client::Client,
     cluster::invite::datacenters,
     failure::{Failure, Outcome, ResultExt},
     flags::check_output,
     host_setup::init::layout::{AUTHORITY, Layout},
     output::{count, print, print_error, print_exact, value_text},
 };
+use lictor_client::Request;
 use lictor_io::{
     atomic_file::{self, with_path},
     host,

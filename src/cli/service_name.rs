@@ -1,6 +1,7 @@
 //! Lets commands take the DNS name of a service instead of its name.
 
-use crate::client::{Client, Request};
+use crate::client::Client;
+use lictor_client::Request;
 use lictor_dns::{ExplainedQuery, Explanation};
 
 /// Replaces a name such as `web.service.dc2.consul` by that of its service, and selects its datacenter unless a flag has.

@@ -10,16 +10,17 @@ use url::Url;
 
 use crate::{
     admin_right,
-    client::{Client, ClientError, Request, if_found, variable},
+    client::{Client, variable},
     failure::{Failure, Outcome, ResultExt},
     flags::{duration_text, parse_duration},
     output::{count, print, value_text},
 };
-use lictor_api::http::{
-    PAGE_PATH,
-    primary::{self, RoleState},
-};
+use lictor_api::http::PAGE_PATH;
 use lictor_catalog::acl::Builtin;
+use lictor_client::{
+    ClientError, Request, if_found,
+    routes::primary::{self, RoleState},
+};
 use lictor_io::pace::{MODERATE, QUICK, wait_until};
 
 #[derive(Args)]

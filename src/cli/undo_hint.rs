@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use crate::{
-    client::{Client, Request, Response, variable},
+    client::{Client, variable},
     output::print_error,
 };
-use lictor_api::http::{UndoFile, UndoState};
+use lictor_client::{
+    Request, Response,
+    routes::{UndoFile, UndoState},
+};
 use lictor_io::{
     net::percent,
     pace::{QUICK, wait_until},

@@ -5,7 +5,8 @@ use std::{path::PathBuf, sync::Mutex, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
 use super::{folder::Folder, name::Entry, undo_queue::UndoQueue};
-use lictor_api::http::{BackupStatus, LastBackup, UndoState, UploadStatus};
+use lictor_api::http::{BackupStatus, LastBackup, UploadStatus};
+use lictor_client::routes::UndoState;
 use lictor_config::backup_settings::Settings;
 use lictor_io::{mutex::lock, telemetry::Metric};
 

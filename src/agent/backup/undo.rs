@@ -9,7 +9,7 @@ use std::{
 use tokio::{sync::watch, time::Instant};
 
 use super::{folder::Folder, name::Series, state::Backups, undo_folder::UndoFolder};
-use lictor_api::http::UndoState;
+use lictor_client::routes::UndoState;
 use lictor_cluster::{Cluster, Server};
 use lictor_io::{
     clock,

@@ -5,7 +5,7 @@ use std::{
     time::Instant,
 };
 
-use lictor_api::http::UndoState;
+use lictor_client::routes::UndoState;
 use lictor_io::rate::{Bucket, Rate};
 use lictor_raft::{Erasure, ErasureKind};
 

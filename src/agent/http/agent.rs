@@ -10,10 +10,11 @@ use crate::{
     shared::Shared,
 };
 use lictor_api::http::{
-    About, Agent, AgentEvent, BackupStatus, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Listeners,
-    Member, Pending, UndoState, WatchTest,
+    About, Agent, AgentEvent, BackupStatus, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member,
+    Pending,
 };
 use lictor_catalog::{Coordinate, Subscribe, Text, View};
+use lictor_client::routes::{Listeners, UndoState, WatchTest};
 use lictor_gossip::Kind;
 use lictor_io::task::spawn_blocking;
 use lictor_local::Cause;
@@ -40,7 +41,7 @@ impl Agent for Shared {
         Box::pin(self.describe_listeners())
     }
 
-    fn containers(&self) -> Vec<lictor_api::http::ExplainedContainer> {
+    fn containers(&self) -> Vec<lictor_client::routes::ExplainedContainer> {
         self.describe_containers()
     }
 

@@ -1,7 +1,7 @@
 //! Describes the containers of this host for `lictor explain` and `lictor status`.
 
 use crate::shared::Shared;
-use lictor_api::http::{ContainerLabel, ExplainedContainer};
+use lictor_client::routes::{ContainerLabel, ExplainedContainer};
 use lictor_cluster::problems::Code;
 use lictor_rpc::Problem;
 use lictor_sources::containers::{LabelReport, Report};

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, path::PathBuf};
 use chrono::{DateTime, SecondsFormat};
 
 use crate::shared::Shared;
-use lictor_api::http::{CertificateStatus, Listener, Listeners, Protection};
+use lictor_client::routes::{CertificateStatus, Listener, Listeners, Protection};
 use lictor_cluster::pki::CertificateInfo;
 use lictor_io::{
     clock,

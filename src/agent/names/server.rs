@@ -16,15 +16,13 @@ use super::{
     table::{PAGE_USES, Suspect, Table},
     times::{ROUND, Secs, Stopwatch},
 };
-use lictor_api::http::{
-    Pending, Time,
-    names::{NameOutage, NamesInUse, ServiceUser, ServiceUsers},
-};
+use lictor_api::http::{Pending, names::NamesInUse};
 use lictor_catalog::{
     Catalog, ServiceName, Text, View,
     acl::{Operation, Resource, Right},
     fold_key, is_printable,
 };
+use lictor_client::routes::{NameOutage, ServiceUser, ServiceUsers, Time};
 use lictor_cluster::{Cluster, TokenScope};
 use lictor_dns::{HttpsQueries, Settings};
 use lictor_io::{driver::Driver, mutex::lock, pace::SLOW, task::spawn_until, telemetry::Metric};

@@ -9,26 +9,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::Level;
 use uuid::Uuid;
 
-use super::backup_status::BackupStatus;
-use super::containers::ExplainedContainer;
-use super::health_history::HealthHistory;
-use super::listeners::Listeners;
-use super::undo_file::UndoState;
+use super::{backup_status::BackupStatus, health_history::HealthHistory};
 use lictor_catalog::{Coordinate, Text, View};
+use lictor_client::routes::{ExplainedContainer, Listeners, UndoState, WatchTest};
 use lictor_local::Cause;
 
 /// The result of an operation of an agent. Implementations of [`Agent`] ensure that it completes.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
-/// The result of a test message through one status watch.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct WatchTest {
-    /// The program, or the scheme, host and port of the URL.
-    pub receiver: String,
-    /// `None` if the message was delivered.
-    pub error: Option<String>,
-}
 
 /// An agent, as its HTTP API sees it. Errors are texts for the client.
 pub trait Agent: Send + Sync + 'static {

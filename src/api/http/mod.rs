@@ -11,57 +11,43 @@
 //! - `v1`: handlers, in folders by subject
 //! - `response`: JSON, its caches, and status codes
 //!
-//! `status` computes the verdict about a datacenter, for its route and for `lictor status`.
+//! The types of the routes that commands read are in [`lictor_client`].
 //! `page` is the web page, and `dns_query` is DNS over HTTPS. The tests in `reference` keep the manual equal to the routes.
 
 pub(crate) mod agent;
 mod audit;
 mod backup_status;
-pub(crate) mod containers;
 pub(crate) mod counters;
 pub(crate) mod dns_query;
 mod filter;
 pub(crate) mod forwarding;
 mod health_history;
-mod listeners;
 pub mod names;
 mod page;
-pub mod primary;
 #[cfg(test)]
 mod reference;
-pub mod removal;
 pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod routing;
 pub(crate) mod settings;
 mod sign_in_codes;
-pub mod status;
 pub(crate) mod transport;
-mod typed_time;
-mod undo_file;
 pub(crate) mod v1;
 
 pub use agent::{
     About, Agent, AgentEvent, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member, MemberStatus,
-    Pending, WatchTest,
+    Pending,
 };
 pub use backup_status::{BackupStatus, LastBackup, UploadStatus};
-pub use containers::{ContainerInstance, ContainerLabel, ExplainedContainer};
 pub use counters::{Counters, Refused};
 pub use forwarding::forward_handler::ForwardHandler;
-pub use health_history::{
-    CheckHistory, CheckList, EventList, Gap, HealthHistory, HistoryEvent, HistoryQuery, InstanceHistory,
-    InstanceList, Outage, Period, Position, Reading, Time,
-};
-pub use listeners::{CertificateStatus, Listener, Listeners, Protection};
+pub use health_history::{HealthHistory, HistoryQuery, Reading};
 pub use page::{PATH as PAGE_PATH, PageFiles};
 pub use request::Api;
 pub use response::proxy::{Key, PROXY, Shape, stored_proxy};
 pub use routing::route_table::clean as clean_path;
 pub use settings::{Limits, Mode, OwnNames, Rates, Settings, UnixSocket, response_header};
 pub use transport::serve::{BindError, Server, UnixError, bind_all};
-pub use typed_time::{ParseTimeError, TypedTime};
-pub use undo_file::{UndoFile, UndoState};
 pub use v1::{agent::definition::decode_service, decoders::DECODERS, discovery::query::query_json};
 #[cfg(any(test, debug_assertions))]
 pub use {filter::fuzz as filter_fuzz, v1::fuzz};

@@ -5,10 +5,11 @@ use serde_json::json;
 
 use super::lookup::read_secret;
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::print,
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct SetAgentToken {

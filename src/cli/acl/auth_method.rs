@@ -12,10 +12,11 @@ use super::{
     requests,
 };
 use crate::{
-    client::{Client, Request, Response, if_found},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::{duration_text, parse_duration, required},
 };
+use lictor_client::{Request, Response, if_found};
 
 #[derive(Args)]
 pub struct Create {

@@ -10,10 +10,11 @@ use super::{
     requests,
 };
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::{Pair, is_set, parse_pair, required},
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct Create {

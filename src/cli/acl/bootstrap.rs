@@ -8,9 +8,10 @@ use super::{
     lookup::read_secret,
 };
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Outcome, ResultExt},
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct Bootstrap {

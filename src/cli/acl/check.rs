@@ -4,10 +4,11 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::{print, value_text},
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct Check {

@@ -10,10 +10,10 @@ use super::{
     identities::{names, node_identity, service_identity, templated_policy, variable},
 };
 use crate::{
-    client::Response,
     failure::Outcome,
     output::{OutputFormat, print, reformat, value_line, value_text},
 };
+use lictor_client::Response;
 
 /// The flags of commands that print objects.
 #[derive(Args)]
@@ -47,17 +47,17 @@ impl Format {
     pub fn print(&self, kind: Kind, response: &Response) -> Outcome {
         let end = if kind == Kind::Policy { "" } else { "\n" };
         let text = |object: Value| rows(kind, &object, self.meta, false).join("\n") + end;
-        response.print(&self.output, READING, |object| print(text(object)))
+        self.output.print(response, READING, |object| print(text(object)))
     }
 
     /// Prints a token with all of its policies and roles.
     pub fn print_expanded(&self, response: &Response) -> Outcome {
         let rows = |token: Value| [token_head(&token, self.meta), expanded::rows(&token)].concat();
-        response.print(&self.output, READING, |token| print(rows(token).join("\n") + "\n"))
+        self.output.print(response, READING, |token| print(rows(token).join("\n") + "\n"))
     }
 
     pub fn print_list(&self, kind: Kind, response: &Response) -> Outcome {
-        response.print(&self.output, READING, |objects: Vec<Value>| self.print_objects(kind, &objects))
+        self.output.print(response, READING, |objects: Vec<Value>| self.print_objects(kind, &objects))
     }
 
     fn print_objects(&self, kind: Kind, objects: &[Value]) -> Outcome {

@@ -7,10 +7,11 @@ use serde_json::{Map, Value, json};
 
 use super::lookup::read_secret;
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::{Pair, parse_pair, required},
 };
+use lictor_client::Request;
 use lictor_io::{atomic_file::create_private, net::reason};
 
 #[derive(Args)]

@@ -7,10 +7,11 @@ use serde_json::Value;
 
 use super::format::Kind;
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::{Failure, ResultExt},
     flags::is_set,
 };
+use lictor_client::{ClientError, Request};
 use lictor_io::{net::reason, plain_text::read_small_text};
 
 /// Flags that select a policy or a role.

@@ -10,10 +10,11 @@ use serde_json::{Value, json};
 use super::{format::Kind, links::append};
 use crate::{
     admin_right,
-    client::{Client, ClientError, Request, Response, if_found},
+    client::Client,
     failure::{Failure, ResultExt},
     output::{print_error, value_text},
 };
+use lictor_client::{ClientError, Request, Response, if_found};
 use lictor_io::pace::{QUICK, wait_until};
 
 /// A program that uses the HTTP API. In its texts, `{name}` is the name after the colon, `{label}` is that name as

@@ -7,11 +7,12 @@ use super::{
     lookup::{Selected, id_of},
 };
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::print,
 };
+use lictor_client::{ClientError, Request};
 
 impl Kind {
     /// Returns the name in texts.

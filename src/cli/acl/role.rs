@@ -11,10 +11,11 @@ use super::{
     requests,
 };
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct Id {

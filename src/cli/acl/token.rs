@@ -14,11 +14,12 @@ use super::{
     requests,
 };
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::{duration_text, is_set, parse_duration},
     output::{print, print_error, print_serialized, value_text},
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct Create {

@@ -4,10 +4,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Outcome, ResultExt},
     output::{OutputFormat, print, print_error, print_serialized},
 };
+use lictor_client::Request;
 
 /// The response of the agent, and the output of `-format json`.
 #[derive(Deserialize, Serialize)]

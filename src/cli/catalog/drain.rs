@@ -4,10 +4,11 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
 };
 use lictor_catalog::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
+use lictor_client::{ClientError, Request};
 use lictor_io::pace::MODERATE;
 
 /// A node or an instance that enters maintenance mode.

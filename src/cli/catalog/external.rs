@@ -7,12 +7,13 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::{duration_text, parse_duration},
     output::{print, print_error, value_line},
 };
 use lictor_catalog::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
+use lictor_client::Request;
 use lictor_cluster::{EXTERNAL_META, is_external_note};
 use lictor_io::pace::{QUICK, wait_until};
 

@@ -6,12 +6,13 @@ use clap::Args;
 use serde::Deserialize;
 
 use crate::{
-    client::{Client, ClientError, Request, Response},
+    client::Client,
     failure::{Outcome, ResultExt},
     flags::{Pair, parse_pair},
     output::{OutputFormat, print, print_error, print_json, print_line, table, wide_table},
     service_name,
 };
+use lictor_client::{ClientError, Request, Response};
 
 #[derive(Args)]
 pub struct Nodes {
@@ -80,8 +81,8 @@ type Tags = BTreeSet<String>;
 pub async fn datacenters(client: Client, output: OutputFormat) -> Outcome {
     let response = client.ok(Request::get("/v1/catalog/datacenters")).await;
     let response = response.context("Error listing datacenters")?;
-    response
-        .print(&output, "Error listing datacenters", |names: Vec<String>| names.iter().try_for_each(print))
+    output
+        .print(&response, "Error listing datacenters", |names: Vec<String>| names.iter().try_for_each(print))
 }
 
 pub async fn nodes(mut client: Client, mut arguments: Nodes) -> Outcome {

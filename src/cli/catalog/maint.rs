@@ -14,12 +14,13 @@ use super::{
     near_names,
 };
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::parse_duration,
     output::{print, value_text},
 };
 use lictor_catalog::{HOST_SHUTDOWN, NODE_MAINTENANCE, SERVICE_MAINTENANCE, Service, Text};
+use lictor_client::{ClientError, Request};
 use lictor_dns::ServiceTtl;
 use lictor_io::{
     pace::{MODERATE, QUICK, wait_until},

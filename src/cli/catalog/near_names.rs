@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, de::IgnoredAny};
 
-use crate::{
-    client::{Client, Request},
-    output::print_error,
-};
+use crate::{client::Client, output::print_error};
 use lictor_catalog::suggest::nearest;
+use lictor_client::Request;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]

@@ -6,12 +6,13 @@ use serde_json::{Map, Value, json};
 
 use super::external::{self, CheckFlags, HostFlags};
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::{Pair, is_set, parse_pair},
     output::{print, print_error},
 };
 use lictor_check::{CheckSpec, ServiceDefinition};
+use lictor_client::Request;
 use lictor_config::{Flags, load_services};
 
 #[derive(Args)]

@@ -9,14 +9,14 @@ use uuid::Uuid;
 
 use crate::{
     child::{Child, Input, Interrupt},
-    client::{Client, ClientError, Request, Response, next_index},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     kv,
     output::{print, print_error, print_exact, reformat},
     service_name,
 };
-use lictor_api::http::WatchTest;
+use lictor_client::{ClientError, Request, Response, next_index, routes::WatchTest};
 use lictor_config::{WatchParameters, WatchTarget, parse_bool};
 use lictor_io::backoff::Backoff;
 

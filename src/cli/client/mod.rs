@@ -1,15 +1,11 @@
-//! HTTP client for the API of an agent. Each request has a deadline. Streams have one only until the response
-//! begins.
+//! The client of a command. It chooses the agent and the token, and tells the user what the responses hide.
 
 mod command;
-mod endpoint;
 mod flags;
 mod hint;
 mod own_agent;
-mod request;
-mod response;
+mod settings;
 mod tls;
-mod transport;
 
 use std::{
     cell::{Cell, RefCell},
@@ -20,46 +16,26 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use hyper::header::HeaderValue;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::time::timeout;
 
 use self::{
-    endpoint::{Endpoint, boolean, parse_address, token},
     flags::{AgentFlags, ServerFlags},
     hint::{Hint, TokenOrigin},
     own_agent::OwnAgent,
-    request::DEADLINE,
-    response::error_cause,
-    tls::TlsClient,
-    transport::without_brackets,
+    settings::{boolean, token},
 };
 use super::{
     flags::is_set,
     host_setup::init::layout::{ADMIN_TOKEN, HOST_TOKEN, Layout},
     output::print_error,
 };
-use lictor_api::http::UndoFile;
-use lictor_io::{
-    host,
-    net::{
-        http1::{Connection, read_body},
-        tls::IdentityFiles,
-    },
-};
-use lictor_rpc::ErrorKind;
+use lictor_client::{ClientError, HttpClient, Request, Response, Stream, TlsClient, header_value};
+use lictor_io::{host, net::tls::IdentityFiles};
 
 pub use command::{WithAgent, WithServers, block_on};
-pub use request::Request;
-pub use response::{ClientError, Response, Stream, Visibility, if_found, next_index};
 pub use tls::TlsFlags;
 
 pub struct Client {
-    endpoint: Endpoint,
-    /// Set if the endpoint uses TLS.
-    tls: Option<TlsClient>,
-    /// Start of all URLs in error messages.
-    base: String,
-    host: HeaderValue,
-    prefix: String,
+    http: HttpClient,
     token: Option<HeaderValue>,
     /// The administrator's token on this host, unless the user has chosen a token.
     administrator: Option<HeaderValue>,
@@ -69,24 +45,23 @@ pub struct Client {
     renewed_token: RefCell<Option<HeaderValue>>,
     /// Whether `token` is `admin.token`, because the user has chosen none. Responses about tokens then lack its secret.
     has_admin_token: bool,
-    /// The agent of this host, if `lictor init` has set it up. No other process at its port gets a token.
-    own_agent: Option<OwnAgent>,
-    authorization: Option<HeaderValue>,
-    /// Query parameters of all requests.
-    common_parameters: Vec<(&'static str, String)>,
-    /// Query parameters of all reads that need not be consistent.
-    read_parameters: Vec<(&'static str, String)>,
-    /// Open connections that can be used again.
-    idle: RefCell<Vec<Connection>>,
     /// Whether to omit the warning about hidden results.
     omits_hidden_warning: Cell<bool>,
     /// What access control has left out of the last response.
     visibility: Cell<Visibility>,
-    /// What to do if the agent does not respond.
-    advice: &'static str,
     /// What the agent of this host waits for, if it has said so.
     standby: Option<String>,
     hint: Rc<Hint>,
+}
+
+/// What access control has left out of a response.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Visibility {
+    #[default]
+    Complete,
+    Filtered,
+    /// The request had no token, so the agent does not say what it hides.
+    Anonymous,
 }
 
 /// Access token for another agent, or the file with it.
@@ -115,20 +90,26 @@ impl Client {
         };
         let mut client = Client::with_variables(agent, servers, variable)?;
         let hidden = Layout::find_hidden();
-        client.own_agent = match &own {
+        let own_agent = match &own {
             Some((layout, host)) => Some(OwnAgent::new(layout, &host.http_addr)),
             None => hidden.as_ref().map(|layout| OwnAgent::new(layout, "")),
         };
+        if let Some(own_agent) = own_agent {
+            client.http.listener_check = Some(Box::new(own_agent));
+        }
         // The tokens of this host go only to its own agent.
-        let own = own.filter(|(_, host)| client.base.strip_prefix("http://") == Some(&host.http_addr));
+        let own = own.filter(|(_, host)| client.address().strip_prefix("http://") == Some(&host.http_addr));
         client.standby = own.as_ref().and_then(|(layout, _)| layout.standby());
         if let Some((layout, _)) = own.filter(|_| client.token.is_none()) {
             // A header cannot contain control characters. They become `?`, so that a damaged token is sent and refused.
             let read = |name| HeaderValue::from_str(&layout.token(name)?.replace(char::is_control, "?")).ok();
             (client.token, client.administrator) = (read(HOST_TOKEN), read(ADMIN_TOKEN));
             client.has_host_token = client.token.is_some();
-            client.advice =
-                "start it with `sudo systemctl start lictor`, or with `lictor agent -config-dir=…`";
+            client.http.advice =
+                "start it with `sudo systemctl start lictor`, or with `lictor agent -config-dir=…`".into();
+        }
+        if let Some(standby) = &client.standby {
+            client.http.advice.clone_from(standby);
         }
         let origin = match &client.token {
             Some(_) if client.has_host_token => TokenOrigin::Host,
@@ -162,13 +143,13 @@ impl Client {
     /// Sends all requests to this datacenter, unless one is chosen already.
     pub fn prefer_datacenter(&mut self, name: Option<String>) {
         if self.datacenter().is_empty() {
-            self.common_parameters.extend(name.filter(is_set).map(|name| ("dc", name)));
+            self.http.common_parameters.extend(name.filter(is_set).map(|name| ("dc", name)));
         }
     }
 
     /// Returns the chosen datacenter. Empty for that of the agent.
     pub fn datacenter(&self) -> &str {
-        self.common_parameters.iter().find(|(key, _)| *key == "dc").map_or("", |(_, name)| name)
+        self.http.common_parameters.iter().find(|(key, _)| *key == "dc").map_or("", |(_, name)| name)
     }
 
     /// Reads the token of the host again, if this client uses it. A rotation may have replaced it.
@@ -205,8 +186,9 @@ impl Client {
     pub fn other(address: String, token: TokenSource, tls: TlsFlags) -> Result<Client, String> {
         let TokenSource { token, token_file } = token;
         let agent = AgentFlags { http_addr: Some(address), token, token_file, tls };
-        let client = Client::with_variables(agent, ServerFlags::default(), |_| None)?;
-        Ok(Client { advice: "check its address and whether it is running", ..client })
+        let mut client = Client::with_variables(agent, ServerFlags::default(), |_| None)?;
+        client.http.advice = "check its address and whether it is running".into();
+        Ok(client)
     }
 
     fn with_variables(
@@ -220,50 +202,33 @@ impl Client {
         if !without_scheme.contains("://") && boolean("CONSUL_HTTP_SSL", variable) == Some(true) {
             address = format!("https://{without_scheme}");
         }
-        let (endpoint, host, prefix) = parse_address(&address)?;
-        let tls = match &endpoint {
-            Endpoint::Tls(host, _) => Some(TlsClient::new(agent.tls, without_brackets(host), variable)?),
-            _ => None,
-        };
-        let base = match &endpoint {
-            Endpoint::Tcp(..) => format!("http://{host}{prefix}"),
-            Endpoint::Tls(..) => format!("https://{host}{prefix}"),
-            Endpoint::Unix(path) => format!("unix://{}", path.display()),
-        };
+        let mut http = HttpClient::new(&address, |host| agent.tls.read(host, variable))?;
         let token = token(agent.token_file.filter(is_set), agent.token.filter(is_set), variable)?;
         let parameters = [
             ("dc", servers.datacenter.filter(is_set)),
             ("ns", servers.namespace.filter(is_set).or_else(|| variable("CONSUL_NAMESPACE"))),
             ("partition", servers.partition.filter(is_set).or_else(|| variable("CONSUL_PARTITION"))),
         ];
-        let header = |what: &str, value: String| {
-            HeaderValue::from_str(&value)
-                .map_err(|_| format!("{what} contains characters that an HTTP header cannot have"))
-        };
+        http.common_parameters
+            .extend(parameters.into_iter().filter_map(|(name, value)| Some((name, value?))));
+        http.read_parameters.extend(servers.stale.then(|| ("stale", String::new())));
         let basic =
             variable("CONSUL_HTTP_AUTH").map(|auth| format!("Basic {}", BASE64_STANDARD.encode(auth)));
+        http.authorization = basic.map(|value| header_value("CONSUL_HTTP_AUTH", &value)).transpose()?;
+        http.advice = "start one with `lictor agent -dev` or `sudo lictor init`, or set the address of another with -http-addr".into();
+        Client::with_token(http, token.as_deref())
+    }
+
+    fn with_token(http: HttpClient, token: Option<&str>) -> Result<Client, String> {
         Ok(Client {
-            endpoint,
-            tls,
-            base,
-            host: header("the address", host)?,
-            prefix,
-            token: token.map(|token| header("the token", token)).transpose()?,
-            authorization: basic.map(|value| header("CONSUL_HTTP_AUTH", value)).transpose()?,
-            common_parameters: parameters
-                .into_iter()
-                .filter_map(|(name, value)| Some((name, value?)))
-                .collect(),
-            read_parameters: servers.stale.then(|| ("stale", String::new())).into_iter().collect(),
+            http,
+            token: token.map(|token| header_value("the token", token)).transpose()?,
             administrator: None,
             has_host_token: false,
             has_admin_token: false,
-            own_agent: None,
-            idle: RefCell::default(),
             renewed_token: RefCell::default(),
             visibility: Cell::default(),
             omits_hidden_warning: Cell::new(false),
-            advice: "start one with `lictor agent -dev` or `sudo lictor init`, or set the address of another with -http-addr",
             standby: None,
             hint: Rc::default(),
         })
@@ -280,35 +245,13 @@ impl Client {
         datacenter: Option<String>,
         token: Option<&str>,
     ) -> Result<Client, String> {
-        let (endpoint, host, prefix) = parse_address(address)?;
-        let tls = match &endpoint {
-            Endpoint::Tls(host, _) => Some(TlsClient::of_own_agent(identity, without_brackets(host))?),
-            _ => None,
-        };
-        let header = |text: &str| HeaderValue::from_str(text).map_err(|error| error.to_string());
-        Ok(Client {
-            endpoint,
-            tls,
-            base: address.into(),
-            host: header(&host)?,
-            prefix,
-            token: token.map(header).transpose()?,
-            authorization: None,
-            common_parameters: datacenter.map(|name| ("dc", name)).into_iter().collect(),
-            read_parameters: Vec::new(),
-            administrator: None,
-            has_host_token: false,
-            has_admin_token: false,
-            own_agent: None,
-            idle: RefCell::default(),
-            renewed_token: RefCell::default(),
-            visibility: Cell::default(),
-            // The warning would be on the standard error of the agent.
-            omits_hidden_warning: Cell::new(true),
-            advice: "check its listeners",
-            standby: None,
-            hint: Rc::default(),
-        })
+        let mut http = HttpClient::new(address, |host| TlsClient::of_own_agent(identity, host))?;
+        http.common_parameters.extend(datacenter.map(|name| ("dc", name)));
+        http.advice = "check its listeners".into();
+        let client = Client::with_token(http, token)?;
+        // The warning would be on the standard error of the agent.
+        client.omit_hidden_warning();
+        Ok(client)
     }
 
     /// Returns a client for the agent of a host from `lictor init`, with the token of that host.
@@ -316,8 +259,9 @@ impl Client {
     /// # Errors
     /// The address is invalid.
     pub fn of_host(layout: &Layout, address: &str) -> Result<Client, String> {
-        let client = Client::of_own_agent(address, None, None, layout.token(HOST_TOKEN).as_deref())?;
-        Ok(Client { own_agent: Some(OwnAgent::new(layout, address)), ..client })
+        let mut client = Client::of_own_agent(address, None, None, layout.token(HOST_TOKEN).as_deref())?;
+        client.http.listener_check = Some(Box::new(OwnAgent::new(layout, address)));
+        Ok(client)
     }
 
     /// Prints no warning about hidden results from now on.
@@ -337,12 +281,12 @@ impl Client {
 
     /// Returns the URL of the agent, for messages.
     pub fn address(&self) -> &str {
-        &self.base
+        self.http.address()
     }
 
     /// Returns the host of the agent. `None` for a Unix socket.
     pub fn host(&self) -> Option<&str> {
-        if let Endpoint::Tcp(host, _) | Endpoint::Tls(host, _) = &self.endpoint { Some(host) } else { None }
+        self.http.host()
     }
 
     /// Returns the access token, which may be empty.
@@ -352,42 +296,32 @@ impl Client {
 
     /// Sends a request and returns the response, whatever its status code is.
     pub async fn send(&self, request: Request) -> Result<Response, ClientError> {
-        let failed =
-            |reason: String| ClientError::Failed(format!("{}: {reason}", self.display_request(&request)));
-        let whole = async {
-            let (response, connection) = self.exchange(&request).await?;
-            let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
-            let index = header("x-consul-index").and_then(|value| value.parse().ok()).unwrap_or(0);
-            let (code, error_kind) =
-                (response.status().as_u16(), header(ErrorKind::HEADER).map(String::from));
-            let warning = header("x-lictor-warning").map(String::from);
-            let undo = header(UndoFile::HEADER).map(String::from);
-            let is_filtered = header("x-consul-results-filtered-by-acls") == Some("true");
-            if is_filtered && !self.omits_hidden_warning.replace(true) {
-                print_error(
-                    "Some results are hidden, because the access token does not permit reading them.",
-                );
-            }
-            // With the token of the host, the agent says whether it hides results.
-            let may_hide = self.token.is_none() && header("x-consul-default-acl-policy") == Some("deny");
-            self.visibility.set(match is_filtered {
-                true => Visibility::Filtered,
-                false if may_hide && self.renewed_token.borrow().is_none() => Visibility::Anonymous,
-                false => Visibility::Complete,
-            });
-            let body = read_body(response.into_body(), usize::MAX).await;
-            let mut body = body.map_err(|error| failed(error_cause(&error)))?;
-            if self.has_admin_token && request.path.starts_with("/v1/acl/token") {
-                let secret = format!(r#""SecretID":"{}""#, self.token());
-                body = String::from_utf8_lossy(&body).replace(&secret, r#""SecretID":"<hidden>""#).into();
-            }
-            if !request.expects_refusal {
-                self.hint.observe(code, &body, may_hide || is_filtered);
-            }
-            self.idle.borrow_mut().push(connection);
-            Ok(Response { code, index, is_filtered, error_kind, warning, undo, body })
-        };
-        timeout(request.deadline, whole).await.unwrap_or_else(|_| Err(failed(TIMEOUT_MESSAGE.into())))
+        let mut response = self.http.send(&request, self.token_for(&request)).await?;
+        if response.is_filtered && !self.omits_hidden_warning.replace(true) {
+            print_error("Some results are hidden, because the access token does not permit reading them.");
+        }
+        // With the token of the host, the agent says whether it hides results.
+        let may_hide = self.token.is_none() && response.denies_by_default;
+        self.visibility.set(match response.is_filtered {
+            true => Visibility::Filtered,
+            false if may_hide && self.renewed_token.borrow().is_none() => Visibility::Anonymous,
+            false => Visibility::Complete,
+        });
+        if self.has_admin_token && request.path.starts_with("/v1/acl/token") {
+            let secret = format!(r#""SecretID":"{}""#, self.token());
+            response.body = response.text().replace(&secret, r#""SecretID":"<hidden>""#).into();
+        }
+        if !request.expects_refusal {
+            self.hint.observe(response.code, &response.body, may_hide || response.is_filtered);
+        }
+        Ok(response)
+    }
+
+    fn token_for(&self, request: &Request) -> Option<HeaderValue> {
+        match &self.administrator {
+            Some(token) if request.is_for_administrator => Some(token.clone()),
+            _ => self.renewed_token.borrow().clone().or_else(|| self.token.clone()),
+        }
     }
 
     /// Sends a request and returns the response. Other status codes than 200 are errors.
@@ -431,19 +365,13 @@ impl Client {
 
     /// Sends a request and returns the body as a stream, which has its own connection.
     pub async fn stream(&self, request: Request) -> Result<Stream, ClientError> {
-        let shown = self.display_request(&request);
-        let started = timeout(request.deadline, self.exchange(&request)).await;
-        let (response, connection) =
-            started.unwrap_or_else(|_| Err(ClientError::Failed(format!("{shown}: {TIMEOUT_MESSAGE}"))))?;
-        let code = response.status().as_u16();
-        let stream = Stream { body: response.into_body(), request: shown, _connection: connection };
-        if code == 200 {
-            return Ok(stream);
+        match self.http.stream(&request, self.token_for(&request)).await {
+            Err(ClientError::Status(code, text)) => {
+                self.hint.observe(code, text.as_bytes(), false);
+                Err(self.refusal(code, text))
+            }
+            result => result,
         }
-        let text = timeout(DEADLINE, read_body(stream.body, usize::MAX)).await;
-        let text = text.ok().and_then(Result::ok).unwrap_or_default();
-        self.hint.observe(code, &text, false);
-        Err(self.refusal(code, String::from_utf8_lossy(&text).into_owned()))
     }
 
     /// Returns the error for an unexpected status code. It says if the refused token was not chosen by the user.
@@ -454,5 +382,3 @@ impl Client {
         ClientError::Status(code, text)
     }
 }
-
-const TIMEOUT_MESSAGE: &str = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";

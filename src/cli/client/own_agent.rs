@@ -3,6 +3,7 @@
 
 use std::{fs, net::SocketAddr, os::unix::fs::MetadataExt, time::Duration};
 
+use futures_util::future::LocalBoxFuture;
 use tokio::time::{sleep, timeout};
 
 use crate::host_setup::init::{
@@ -10,6 +11,7 @@ use crate::host_setup::init::{
     unit,
 };
 use lictor_agent::sockets::port_conflict::user_name;
+use lictor_client::ListenerCheck;
 use lictor_io::net::{Stream, reason, socket_table::Peer};
 
 pub struct OwnAgent {
@@ -44,7 +46,7 @@ impl OwnAgent {
     ///
     /// # Errors
     /// Returns why the connection must not get a token.
-    pub async fn verify(&self, stream: &Stream) -> Result<(), String> {
+    async fn check(&self, stream: &Stream) -> Result<(), String> {
         if stream.peer_addr().map_err(|error| reason(&error))?.port() != self.port {
             return Ok(());
         }
@@ -57,6 +59,12 @@ impl OwnAgent {
         Err(format!(
             "a process of the user {name} has this port, and gets no token; expected root, the user of lictor.service or the owner of {SECRETS}. Stop that process first"
         ))
+    }
+}
+
+impl ListenerCheck for OwnAgent {
+    fn verify<'a>(&'a self, stream: &'a Stream) -> LocalBoxFuture<'a, Result<(), String>> {
+        Box::pin(self.check(stream))
     }
 }
 

@@ -6,11 +6,12 @@ use regex::Regex;
 use serde_json::Value;
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{print, value_text},
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct Event {

@@ -9,11 +9,12 @@ use serde_json::json;
 
 use super::invite::{allowed_services, datacenters, service_names};
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, print, print_error, print_json, table},
 };
 use lictor_catalog::check_host_name;
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct Hosts {

@@ -13,12 +13,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::{
-    client::{Client, ClientError, Request, Response},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::{check_output, parse_duration},
     output::{OutputFormat, count, print, print_error, print_serialized, table},
 };
 use lictor_admission::InvitationLine;
+use lictor_client::{ClientError, Request, Response};
 use lictor_io::{
     atomic_file, clock,
     pace::{RAPID, wait_until},
@@ -119,7 +120,7 @@ pub async fn invite(client: Client, flags: Invite) -> Outcome {
     let terms = choose_terms(&flags, &datacenters(&client).await?)?;
     let Some(path) = &flags.file else {
         let response = create(&client, &flags, &terms).await?;
-        return response.print(&flags.output, CREATING, |created: Invitation| print(describe(&created)));
+        return flags.output.print(&response, CREATING, |created: Invitation| print(describe(&created)));
     };
     let kept = keep_in_file(&client, &flags, &terms, path).await?;
     if flags.output.is_json() {
@@ -302,7 +303,7 @@ async fn read_open(client: &Client) -> Result<Response, Failure> {
 }
 
 async fn list(client: &Client, output: &OutputFormat) -> Outcome {
-    read_open(client).await?.print(output, LISTING, |all: Vec<Invitation>| {
+    output.print(&read_open(client).await?, LISTING, |all: Vec<Invitation>| {
         let line = |it: &Invitation| {
             let Invitation { id, role, datacenter, uses, expiration_time, services, .. } = it;
             let role = if it.ephemeral { "ephemeral" } else { role };

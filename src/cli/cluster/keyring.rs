@@ -7,11 +7,12 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{print, print_error},
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct Keyring {

@@ -5,13 +5,13 @@ use regex::Regex;
 use serde_json::Value;
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{OutputFormat, print, print_error, print_json, table},
 };
 use lictor_admission::InvitationLine;
-use lictor_api::http::status::Member;
+use lictor_client::{Request, status::Member};
 
 #[derive(Args)]
 pub struct Members {

@@ -12,16 +12,17 @@ use super::{
     secrets::{self, Secrets},
 };
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::{count, print, print_error, report, value_text},
 };
 use lictor_admission::{decide::remove::Removal, server::Overview};
-use lictor_api::http::{
+use lictor_catalog::check_host_name;
+use lictor_client::{
+    ClientError, Request,
     removal::{Attempt, PATH, Removed, StepError},
     status::Source,
 };
-use lictor_catalog::check_host_name;
 use lictor_io::{
     host,
     pace::{MODERATE, wait_until},

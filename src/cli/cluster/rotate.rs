@@ -13,7 +13,7 @@ use super::{
     secrets::{Secrets, awaited},
 };
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::{Failure, Outcome},
     host_setup::init::{
         layout::{ADMIN_TOKEN, AUTHORITY, Layout},
@@ -23,6 +23,7 @@ use crate::{
 };
 use lictor_admission::server::Overview;
 use lictor_catalog::RotationStep;
+use lictor_client::{ClientError, Request};
 use lictor_io::{
     atomic_file, host,
     pace::{MODERATE, wait_until},

@@ -4,10 +4,11 @@ use clap::Args;
 use serde::Deserialize;
 
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::{print, value_text},
 };
+use lictor_client::{ClientError, Request};
 
 #[derive(Args)]
 pub struct Rtt {

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::{Failure, ResultExt},
 };
 use lictor_admission::server::Overview;
 use lictor_catalog::syntax::first_names;
+use lictor_client::{ClientError, Request};
 
 /// The primary datacenter, which has the secrets.
 pub struct Secrets {

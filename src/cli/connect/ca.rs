@@ -6,10 +6,11 @@ use clap::Args;
 use serde_json::Value;
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::{print, print_bytes, print_exact, reformat, value_text},
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct SetConfig {

@@ -4,10 +4,11 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, print, print_json, print_line, table},
 };
+use lictor_client::Request;
 use lictor_mesh::xds::{ProxyStatus, State};
 
 #[derive(Deserialize)]

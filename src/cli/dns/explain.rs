@@ -5,12 +5,15 @@ use serde::Deserialize;
 
 use super::users;
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     inspect::history,
     output::{OutputFormat, print, print_json, table},
 };
-use lictor_api::http::{ContainerInstance, ContainerLabel, ExplainedContainer, Time, TypedTime};
+use lictor_client::{
+    Request,
+    routes::{ContainerInstance, ContainerLabel, ExplainedContainer, Time, TypedTime},
+};
 use lictor_dns::{
     Condition, ConditionStatus, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation,
     ResponseRecord,

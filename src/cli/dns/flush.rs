@@ -4,10 +4,11 @@ use clap::Args;
 use serde::Deserialize;
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Outcome, ResultExt},
     output::print,
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct Flush {

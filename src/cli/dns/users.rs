@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::{
-    client::{Client, Request},
-    output::table,
+use crate::{client::Client, output::table};
+use lictor_client::{
+    Request,
+    routes::{ServiceUsers, Time},
 };
-use lictor_api::http::{Time, names::ServiceUsers};
 use lictor_dns::Explanation;
 
 /// Timeout of the request. After it, the explanation lacks the users.

@@ -13,10 +13,8 @@ use futures_util::{
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
-use crate::{
-    client::{Client, ClientError, Request, Response},
-    output::count,
-};
+use crate::{client::Client, output::count};
+use lictor_client::{ClientError, Request, Response};
 use lictor_consul::import::{
     plan::{Catalog, SERVERS},
     rows::{Instance, Node},
@@ -353,6 +351,7 @@ mod tests {
             code: 200,
             index,
             is_filtered,
+            denies_by_default: false,
             error_kind: None,
             warning: None,
             undo: None,

@@ -3,7 +3,8 @@
 use serde::Deserialize;
 
 use super::progress::warn;
-use crate::client::{Client, ClientError, Request};
+use crate::client::Client;
+use lictor_client::{ClientError, Request};
 use lictor_consul::import::plan::Catalog;
 
 /// Compares the certificate authorities once, as soon as Consul has an instance in its mesh.

@@ -24,12 +24,12 @@ use self::{
 };
 use super::{
     child::Interrupt,
-    client::{Client, ClientError, Request, TlsFlags, TokenSource, if_found},
+    client::{Client, TlsFlags, TokenSource},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{count, print, print_error},
 };
-use lictor_api::http::status::Member;
+use lictor_client::{ClientError, Request, if_found, status::Member};
 use lictor_consul::import::{
     Counts,
     plan::{Catalog, KeptCounts, MissingPolicy, compare, count_copies, remove_copies},

@@ -8,11 +8,11 @@ use std::{
 
 use super::{follow::Event, write::WriteResult};
 use crate::{
-    client::ClientError,
     failure::{Failure, Outcome},
     output::{count, print_error, report},
 };
 use lictor_catalog::syntax::first_names;
+use lictor_client::ClientError;
 use lictor_consul::import::plan::{KeptCounts, NodeChange, Plan};
 
 pub struct Progress {

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::steps::Steps;
-use crate::client::{Client, ClientError, Request};
+use crate::client::Client;
+use lictor_client::{ClientError, Request};
 use lictor_consul::import::plan::{BYTES_MAX, NodeChange, OPERATIONS_MAX};
 use lictor_rpc::ErrorKind;
 

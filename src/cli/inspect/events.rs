@@ -11,10 +11,11 @@ use super::{
 };
 use crate::{
     child::Interrupt,
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::print_error,
 };
+use lictor_client::{ClientError, Request};
 
 #[derive(Args)]
 pub struct Events {

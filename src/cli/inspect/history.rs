@@ -3,15 +3,19 @@
 use std::time::Duration;
 
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::{count, print, print_error, print_json, table},
 };
-use lictor_api::http::{
-    CheckHistory, CheckList, EventList, Gap, InstanceHistory, InstanceList, Outage, ParseTimeError, Period,
-    Time, TypedTime, status::ServiceHealth,
-};
 use lictor_catalog::{ChangeCause, Level};
+use lictor_client::{
+    ClientError, Request,
+    routes::{
+        CheckHistory, CheckList, EventList, Gap, InstanceHistory, InstanceList, Outage, ParseTimeError,
+        Period, Time, TypedTime,
+    },
+    status::ServiceHealth,
+};
 use lictor_dns::Explanation;
 
 /// Time limit for the request that only adds times to a response. After it, they are left out.

@@ -4,10 +4,11 @@ use clap::Args;
 
 use crate::{
     child::Interrupt,
-    client::{Client, Request, Stream},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::print_bytes,
 };
+use lictor_client::{Request, Stream};
 
 #[derive(Args)]
 pub struct Monitor {

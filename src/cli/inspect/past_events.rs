@@ -8,12 +8,15 @@ use super::{
     write_events::{self, field},
 };
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Outcome, ResultExt},
     output::{print_error, print_exact, print_line},
     service_name,
 };
-use lictor_api::http::{EventList, Gap, HistoryEvent, Time, TypedTime};
+use lictor_client::{
+    Request,
+    routes::{EventList, Gap, HistoryEvent, Time, TypedTime},
+};
 
 #[derive(Args)]
 pub struct PastEvents {

@@ -5,10 +5,11 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::Outcome,
     output::{print_error, print_exact, print_line},
 };
+use lictor_client::{ClientError, Request};
 
 /// Time limit for each request. It is short, because the agent's own events are needed most during an outage.
 const SERVER_WAIT: Duration = Duration::from_secs(2);

@@ -9,13 +9,14 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{print, print_bytes, print_exact},
     undo_hint,
 };
 use lictor_api::http::clean_path;
+use lictor_client::{ClientError, Request};
 use lictor_io::{net::reason, plain_text};
 
 #[derive(Args)]

@@ -9,12 +9,13 @@ use serde_json::json;
 
 use super::{Entry, QUERY_ERROR, clean, path, read, read_data, without_colon};
 use crate::{
-    client::{Client, Request, Visibility},
+    client::{Client, Visibility},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{Progress, print, print_exact, reformat},
 };
 use lictor_catalog::is_printable;
+use lictor_client::Request;
 use lictor_io::plain_text;
 
 #[derive(Args)]

@@ -11,10 +11,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::{
-    child::EXIT_LIMIT,
-    client::{self, ClientError},
-};
+use crate::child::EXIT_LIMIT;
+use lictor_client::ClientError;
 
 /// The time for which no other client can have the lock.
 pub struct Lease {
@@ -65,7 +63,8 @@ impl Lease {
             };
             match response {
                 Ok(Ok((true, new_index))) => {
-                    (self.confirmed, index, failures) = (sent, client::next_index(index, new_index), 0);
+                    (self.confirmed, index, failures) =
+                        (sent, lictor_client::next_index(index, new_index), 0);
                 }
                 Ok(Err(_)) if failures < retries => {
                     (index, failures) = (0, failures + 1);

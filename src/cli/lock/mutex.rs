@@ -9,9 +9,10 @@ use super::{
     protocol::{PAUSE, Protocol, Refusal, WAIT, read},
 };
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     kv::{Entry, path},
 };
+use lictor_client::{ClientError, Request};
 
 /// Flags that mark the key as a mutex. The value is Consul's.
 const FLAGS: u64 = 3_304_740_253_564_472_344;

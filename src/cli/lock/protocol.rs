@@ -5,9 +5,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     kv::{self, Entry},
 };
+use lictor_client::{ClientError, Request};
 
 /// Maximum time of a blocking query.
 pub const WAIT: Duration = Duration::from_secs(15);

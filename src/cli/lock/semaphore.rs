@@ -16,9 +16,10 @@ use super::{
     protocol::{PAUSE, Protocol, Refusal, WAIT, read},
 };
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     kv::{Entry, path},
 };
+use lictor_client::{ClientError, Request};
 
 /// Flags that mark the keys as parts of a semaphore. The value is Consul's.
 pub const FLAGS: u64 = 16_210_313_421_097_356_768;

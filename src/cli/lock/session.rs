@@ -7,7 +7,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::lease::LOCK_DELAY;
-use crate::client::{Client, ClientError, Request};
+use crate::client::Client;
+use lictor_client::{ClientError, Request};
 
 /// TTL of the session. Servers end it at the latest after twice this time without a renewal.
 const TTL: Duration = Duration::from_secs(15);

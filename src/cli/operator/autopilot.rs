@@ -7,11 +7,12 @@ use clap::Args;
 use serde_json::Value;
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::{duration_text, parse_duration},
     output::{OutputFormat, print, value_text},
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct SetConfig {
@@ -37,7 +38,7 @@ const QUERYING: &str = "Error querying Autopilot configuration";
 const READING: &str = "Error reading Autopilot state";
 
 pub async fn get_config(client: Client, output: OutputFormat) -> Outcome {
-    client.ok(Request::get(PATH)).await.context(QUERYING)?.print(&output, QUERYING, print_config)
+    output.print(&client.ok(Request::get(PATH)).await.context(QUERYING)?, QUERYING, print_config)
 }
 
 fn print_config(config: Value) -> Outcome {
@@ -80,7 +81,7 @@ pub async fn set_config(client: Client, arguments: SetConfig) -> Outcome {
 
 pub async fn state(client: Client, output: OutputFormat) -> Outcome {
     let response = client.ok(Request::get("/v1/operator/autopilot/state")).await;
-    response.context(READING)?.print(&output, READING, print_state)
+    output.print(&response.context(READING)?, READING, print_state)
 }
 
 fn print_state(state: Value) -> Outcome {

@@ -5,10 +5,11 @@ use clap::Args;
 use serde_json::Value;
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::print,
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct ConfirmFailed {

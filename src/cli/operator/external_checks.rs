@@ -5,11 +5,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Outcome, ResultExt},
     output::{OutputFormat, print, print_error, print_json},
 };
 use lictor_catalog::Network;
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct ExternalChecks {

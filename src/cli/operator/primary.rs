@@ -6,13 +6,16 @@ use clap::Args;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::duration_text,
     output::{OutputFormat, print, print_error, print_serialized, table},
 };
-use lictor_api::http::primary::{CONFIRM_PATH, LossReport, MOVE_PATH, PATH, RoleState};
 use lictor_catalog::check_host_name;
+use lictor_client::{
+    Request,
+    routes::primary::{CONFIRM_PATH, LossReport, MOVE_PATH, PATH, RoleState},
+};
 use lictor_cluster::federation::{Confirmed, MoveReport};
 use lictor_io::host;
 

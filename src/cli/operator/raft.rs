@@ -4,11 +4,12 @@ use clap::Args;
 use serde::Deserialize;
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{OutputFormat, print, table},
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct RemovePeer {
@@ -52,7 +53,7 @@ struct Server {
 pub async fn list_peers(client: Client, output: OutputFormat) -> Outcome {
     let response = client.ok(Request::get("/v1/operator/raft/configuration")).await;
     let response = response.context("Error getting peers: Failed to retrieve raft configuration")?;
-    response.print(&output, "Error getting peers", |Configuration { servers }| print(table(&lines(&servers))))
+    output.print(&response, "Error getting peers", |Configuration { servers }| print(table(&lines(&servers))))
 }
 
 fn lines(servers: &[Server]) -> Vec<String> {

@@ -17,13 +17,14 @@ use serde_json::json;
 
 use super::{consul_folder, restore_report};
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{OutputFormat, Progress, print, print_error, print_json, wide_table},
     undo_hint,
 };
 use lictor_api::http::DECODERS;
+use lictor_client::Request;
 use lictor_cluster::{
     COMPATIBLE_VERSION,
     restore::{Report, Scope},
@@ -216,6 +217,7 @@ pub async fn restore(
         || read_data_file(&file).map_err(|error| format!("open {}: {}", file.display(), reason(&error)));
     let read = consul_folder::read(&file).transpose().unwrap_or_else(read_file);
     let body = read.context("Error opening snapshot file")?;
+    let mut progress = Progress::for_bytes("Sending");
     let request = Request::put(if dry_run { "/v1/snapshot/dry-run" } else { "/v1/snapshot" })
         .with_any("report", (!dry_run).then_some(""))
         .with_any("undo", (!dry_run).then_some(""))
@@ -225,7 +227,7 @@ pub async fn restore(
         .with_any("accept-loss", accept_loss.then_some(""))
         .body(body)
         .deadline(RESTORE_DEADLINE)
-        .show_progress(Progress::for_bytes("Sending"));
+        .on_progress(move |bytes| progress.add(bytes));
     if dry_run {
         return print_dry_run(&client, request).await;
     }

@@ -6,10 +6,11 @@ use clap::Args;
 use serde::Deserialize;
 
 use crate::{
-    client::{Client, Request},
+    client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, print, print_json, wide_table},
 };
+use lictor_client::Request;
 
 #[derive(Args)]
 pub struct Instances {

@@ -7,12 +7,13 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
-    client::{Client, Request, WithServers},
+    client::{Client, WithServers},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{print_json, print_line},
 };
 use lictor_catalog::config_entry::ConfigEntry;
+use lictor_client::Request;
 use lictor_io::{net::reason, plain_text::read_small_text};
 
 #[derive(Subcommand)]

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::{
-    client::{Client, ClientError, Request, TlsFlags, WithAgent},
+    client::{Client, TlsFlags, WithAgent},
     connect::envoy::{
         flags::flag_or_variable,
         grpc::{Address, parse_list},
@@ -19,6 +19,7 @@ use crate::{
     failure::{Failure, Outcome},
     output::print,
 };
+use lictor_client::{ClientError, Request};
 use lictor_io::net::{Stream, reachable_address};
 
 #[derive(Subcommand)]

@@ -7,12 +7,13 @@ use serde_json::{Value, json};
 
 use crate::{
     catalog::near_names::warn_of_typos,
-    client::{Client, Request, WithServers, if_found},
+    client::{Client, WithServers},
     failure::{Failure, Outcome, ResultExt},
     flags::{Pair, parse_pair},
     output::{count, print, print_line, table},
 };
 use lictor_catalog::config_entry::{Intention, WILDCARD};
+use lictor_client::{Request, if_found};
 use lictor_io::telemetry::escape_controls;
 
 #[derive(Subcommand)]

@@ -2,11 +2,11 @@
 
 use std::{future::ready, sync::Arc};
 
-use lictor_api::http::{
-    AgentEvent, CheckHistory, EventList, HealthHistory, HistoryEvent, HistoryQuery, InstanceHistory,
-    InstanceList, Outage, Period, Position, Reading, Time,
-};
+use lictor_api::http::{AgentEvent, HealthHistory, HistoryQuery, Reading};
 use lictor_catalog::{Access, Check, Instance, Level, fold};
+use lictor_client::routes::{
+    CheckHistory, EventList, HistoryEvent, InstanceHistory, InstanceList, Outage, Period, Position, Time,
+};
 
 pub struct LatestHistory(pub Vec<Arc<AgentEvent>>);
 

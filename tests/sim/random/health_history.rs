@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::fault::Fault;
 use crate::{exceptions::Exception, world::World};
-use lictor_api::http::{EventList, HistoryEvent};
+use lictor_client::routes::{EventList, HistoryEvent};
 
 /// Two servers may record the same change this many milliseconds apart.
 const DELAY: i64 = 20_000;

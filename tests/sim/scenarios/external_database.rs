@@ -9,7 +9,7 @@ use crate::{
     site::{Site, servers, sleep},
     support::{Finished, wait_for},
 };
-use lictor_api::http::{EventList, InstanceList};
+use lictor_client::routes::{EventList, InstanceList};
 
 scenarios![
     two_commands_add_a_database_in_any_datacenter,

@@ -10,7 +10,7 @@ use crate::{
     support::{Finished, run, security::ROOT, system::thread},
     world::{World, token},
 };
-use lictor_api::http::{EventList, Gap, Time};
+use lictor_client::routes::{EventList, Gap, Time};
 
 scenarios![
     every_change_is_kept_across_a_restart_and_reaches_all_commands,

@@ -7,8 +7,8 @@ use std::{
 
 use imbl::OrdMap;
 
-use lictor_api::http::Time;
 use lictor_catalog::{ChangeCause, HealthChange, Level, MergedChanges, Text};
+use lictor_client::routes::Time;
 
 /// The checks that fail, or have changed recently. Cloning is cheap.
 #[derive(Clone, Default)]

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::checks::Checks;
-use lictor_api::http::{CheckHistory, HistoryQuery, Time};
+use lictor_api::http::HistoryQuery;
 use lictor_catalog::{Text, fold};
+use lictor_client::routes::{CheckHistory, Time};
 
 /// Maximum number of checks in a response. The services of a request share it equally.
 const CHECKS_MAX: usize = 2000;

@@ -8,8 +8,9 @@ use super::{
     files::Reader,
     selection::{LINES_MAX, Selection, Snapshot},
 };
-use lictor_api::http::{EventList, HistoryEvent, HistoryQuery, Position, Time};
+use lictor_api::http::HistoryQuery;
 use lictor_catalog::{HealthChange, Level};
+use lictor_client::routes::{EventList, HistoryEvent, Position, Time};
 
 /// The changes that are not written yet count as a file whose number is at least this. An offset in it counts changes.
 const UNWRITTEN_FILE_MIN: u64 = 1 << 63;

@@ -7,7 +7,7 @@ use super::{
     line::Line,
     spill::SpilledEntries,
 };
-use lictor_api::http::{Gap, Time};
+use lictor_client::routes::{Gap, Time};
 
 /// The files of a history, oldest first. Cloning is cheap.
 #[derive(Clone, Default)]

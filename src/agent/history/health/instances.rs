@@ -14,8 +14,9 @@ use super::{
     presence::{self, OwnerKey, Past, Presence},
     selection::{LINES_MAX, Selection, Snapshot},
 };
-use lictor_api::http::{HistoryQuery, InstanceHistory, InstanceList, Outage, Period, Time};
+use lictor_api::http::HistoryQuery;
 use lictor_catalog::{HealthChange, Text};
+use lictor_client::routes::{InstanceHistory, InstanceList, Outage, Period, Time};
 
 /// The outages of checks, as far as their changes have been read.
 #[derive(Default)]

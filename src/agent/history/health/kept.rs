@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use lictor_api::http::{InstanceHistory, Outage, Period, Time};
 use lictor_catalog::{AnswerRank, ChangeCause, HOST_SHUTDOWN, Level, config_entry::DnsPolicy};
+use lictor_client::routes::{InstanceHistory, Outage, Period, Time};
 
 /// The healthy share below which a service returns failing instances, by the time until which it held. 0 means never.
 pub type Shares = BTreeMap<Time, u8>;

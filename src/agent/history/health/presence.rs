@@ -10,8 +10,9 @@ use super::{
     kept::Shares,
     selection::{LINES_MAX, Selection, Snapshot},
 };
-use lictor_api::http::{Gap, HistoryQuery, Outage, Period, Time};
+use lictor_api::http::HistoryQuery;
 use lictor_catalog::{Access, CatalogHealth, ChangeCause, HealthChange, Level, Text, fold};
+use lictor_client::routes::{Gap, Outage, Period, Time};
 
 /// Node, ID of the instance, and service. The last two are empty for a node.
 pub type OwnerKey = [Text; 3];

@@ -12,8 +12,8 @@ use super::{
     checks::{CheckKey, Checks, first_time, key_of},
     line::Line,
 };
-use lictor_api::http::Time;
 use lictor_catalog::HealthChange;
+use lictor_client::routes::Time;
 use lictor_raft::{HealthBatch, Interruption};
 
 pub struct Recorder {

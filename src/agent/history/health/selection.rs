@@ -6,8 +6,9 @@ use super::{
     files::Reader,
     index::Index,
 };
-use lictor_api::http::{Gap, HistoryQuery, Time};
+use lictor_api::http::HistoryQuery;
 use lictor_catalog::{Access, HealthChange, acl::Resource, fold};
+use lictor_client::routes::{Gap, Time};
 
 /// The history after a step.
 #[derive(Clone, Default)]

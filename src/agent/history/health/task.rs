@@ -18,9 +18,8 @@ use super::{
     selection::Snapshot,
     writer::{Limits, WriteError, Writer},
 };
-use lictor_api::http::{
-    CheckHistory, EventList, HealthHistory, HistoryQuery, InstanceList, Position, Reading, Time,
-};
+use lictor_api::http::{HealthHistory, HistoryQuery, Reading};
+use lictor_client::routes::{CheckHistory, EventList, InstanceList, Position, Time};
 use lictor_cluster::problems::Code;
 use lictor_io::{
     clock,

@@ -14,8 +14,9 @@ use super::{
     recorder::Step,
     writer::{Limits, Writer},
 };
-use lictor_api::http::{EventList, HistoryQuery, InstanceList, Time};
+use lictor_api::http::HistoryQuery;
 use lictor_catalog::{Catalog, CatalogHealth, Check, Command, Node, Register, Service, Target, View};
+use lictor_client::routes::{EventList, InstanceList, Time};
 use lictor_raft::{HealthBatch, Interruption};
 
 /// A leader with its history.

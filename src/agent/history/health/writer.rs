@@ -13,7 +13,7 @@ use super::{
     recorder::{Recorder, Step},
     selection::Snapshot,
 };
-use lictor_api::http::Time;
+use lictor_client::routes::Time;
 
 pub struct Writer {
     pub recorder: Recorder,

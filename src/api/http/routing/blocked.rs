@@ -2,7 +2,8 @@
 
 use hyper::StatusCode;
 
-use crate::http::{removal, response::HttpError, settings::Settings};
+use crate::http::{response::HttpError, settings::Settings};
+use lictor_client::removal;
 
 /// This text is Consul's.
 const BLOCKED: &str = "Endpoint is blocked by agent configuration";

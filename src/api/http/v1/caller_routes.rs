@@ -17,8 +17,8 @@ use crate::http::{
     request::{Call, new_call::call_again},
     response::{HttpError, Outcome},
     routing::{FILTERED, Route, blocked, rights},
-    status::{Fetched, Source},
 };
+use lictor_client::status::{Fetched, Source};
 use lictor_cluster::{
     Sender,
     requests::own_request::{OwnRequest, RequestError, Routes},

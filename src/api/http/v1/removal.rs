@@ -2,13 +2,13 @@
 
 use super::caller_routes::CallerRoutes;
 use crate::http::{
-    removal::{Attempt, PATH, StepError},
     request::Call,
     response::{HttpError, Outcome, Reply},
     routing::{DatacenterIn, Requirement::Write, Route, blocked},
 };
 use lictor_admission::decide::remove::{Removal, end_host};
 use lictor_catalog::{acl::Resource, check_host_name};
+use lictor_client::removal::{Attempt, PATH, StepError};
 use lictor_cluster::Repeat;
 
 pub const ROUTES: &[Route] =

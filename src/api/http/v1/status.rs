@@ -9,8 +9,8 @@ use crate::http::{
     request::Call,
     response::{HttpError, Outcome, Reply},
     routing::{Enterprise, FILTERED, Requirement::Nothing, Route},
-    status::{GatherError, Status, gather},
 };
+use lictor_client::status::{GatherError, Status, gather};
 use lictor_cluster::requests::own_request::RequestError;
 
 /// The route checks no right itself, because each route that it reads checks the token of the caller.

@@ -4,12 +4,9 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::http::{
-    request::Call,
-    response::Reply,
-    undo_file::{UndoFile, UndoState},
-};
+use crate::http::{request::Call, response::Reply};
 use lictor_catalog::config_entry::to_json;
+use lictor_client::routes::{UndoFile, UndoState};
 use lictor_io::{
     net::percent::encode_path,
     pace::{RAPID, poll},

@@ -8,8 +8,9 @@ use super::{
 };
 use crate::{
     catalog::watch::Changes,
-    client::{Client, ClientError, Visibility},
+    client::{Client, Visibility},
 };
+use lictor_client::ClientError;
 use lictor_config::Watch;
 
 /// Maximum run time of a program. It is then killed, because its watch cannot report changes while it runs.

@@ -5,7 +5,8 @@ use std::{fs, path::Path, time::Duration};
 use serde_json::Value;
 
 use super::flags::{Envoy, flag_or_variable};
-use crate::client::{Client, Request, TlsFlags};
+use crate::client::{Client, TlsFlags};
+use lictor_client::Request;
 use lictor_io::{net::reason, plain_text::read_small_text};
 
 pub(super) struct Grpc {

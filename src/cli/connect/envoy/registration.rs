@@ -6,12 +6,13 @@ use serde_json::Value;
 use super::flags::Envoy;
 use crate::{
     agent::log,
-    client::{Client, Request},
+    client::Client,
     connect::proxy::{Lookup, find_registration, only_match},
     failure::{Failure, ResultExt},
     flags::is_set,
 };
 use lictor_catalog::{Proxy, ProxySettings};
+use lictor_client::Request;
 use lictor_config as config;
 
 /// A proxy, with the central defaults merged in.

@@ -14,8 +14,9 @@ use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::follow::{self, WAIT};
-use crate::client::{Client, ClientError, Request, Response};
+use crate::client::Client;
 use lictor_catalog::CaRoots;
+use lictor_client::{ClientError, Request, Response};
 use lictor_cluster::pki::{CertificateInfo, SpiffeId};
 use lictor_io::net::{
     relay::{Secured, Stream},

@@ -5,7 +5,8 @@ use std::{convert::Infallible, time::Duration};
 use tokio::time::sleep;
 
 use super::awaited::Awaited;
-use crate::client::{Client, ClientError, Request, Response};
+use crate::client::Client;
+use lictor_client::{ClientError, Request, Response};
 use lictor_io::backoff::Backoff;
 
 /// Maximum time of a blocking query.

@@ -10,11 +10,9 @@ use super::{
     shared::{Latest, Limit, Shared},
     socket::OnFailure,
 };
-use crate::{
-    client::{Client, ClientError, Request, Response},
-    failure::Failure,
-};
+use crate::{client::Client, failure::Failure};
 use lictor_catalog::config_entry::IntentionList;
+use lictor_client::{ClientError, Request, Response};
 use lictor_io::net::{
     ClientLimiter, ClientLimits, Permit, reason,
     relay::{Stream, relay},

@@ -18,10 +18,8 @@ use super::{
     shared::{Latest, Limit, Shared},
     socket::{Address, OnFailure},
 };
-use crate::{
-    client::{Client, ClientError, Request, Response},
-    failure::Failure,
-};
+use crate::{client::Client, failure::Failure};
+use lictor_client::{ClientError, Request, Response};
 use lictor_io::{
     mutex::lock,
     net::{

@@ -12,10 +12,11 @@ use super::{
 };
 use crate::{
     catalog::watch::{agent_service, content_hash},
-    client::{Client, ClientError, Request, Response, if_found, variable},
+    client::{Client, variable},
     failure::{Failure, ResultExt},
 };
 use lictor_check::{SIDECAR_CHECK, SIDECAR_SUFFIX};
+use lictor_client::{ClientError, Request, Response, if_found};
 use lictor_io::net::reachable_address;
 
 /// How the registration of the proxy is found.

@@ -26,16 +26,14 @@ use super::{
     owner::Owner,
     servers,
 };
-use crate::{
-    client::{Client, Request},
-    host_setup::init::unit,
-};
+use crate::{client::Client, host_setup::init::unit};
 use lictor_admission::services::{
     ownership::check_certificate,
     records::{CertificateRecord, RECORD_FILE},
     roots::{Roots, Signed, id_of},
 };
 use lictor_catalog::Secret;
+use lictor_client::Request;
 use lictor_cluster::pki::{CertificateInfo, first_certificate, new_key, parse_certificate, request_pem};
 use lictor_io::{
     atomic_file::{self, read_json, with_path},

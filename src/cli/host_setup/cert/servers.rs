@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
-use crate::client::{Client, ClientError, HOST_TOKEN_ADVICE, Request};
+use crate::client::{Client, HOST_TOKEN_ADVICE};
 use lictor_admission::services::roots::Roots;
+use lictor_client::{ClientError, Request};
 use lictor_io::pace::{MODERATE, wait_until};
 
 const ROOTS_PATH: &str = "/v1/certificates/roots";

@@ -7,12 +7,10 @@ use super::{
     servers::{Servers, own_client},
     setup::{Origin, Setup},
 };
-use crate::{
-    client::Request,
-    output::{print_error, report},
-};
+use crate::output::{print_error, report};
 use lictor_admission::InvitationLine;
 use lictor_catalog::{HostRole, Invitation};
+use lictor_client::Request;
 use lictor_config::{Config, Flags, load};
 use lictor_rpc::{HostResponse, HostValidity};
 

@@ -13,11 +13,11 @@ use super::{
     servers::{Servers, own_client},
 };
 use crate::{
-    client::{Client, Request},
+    client::Client,
     output::{print_error, report},
 };
 use lictor_agent::backup::OLDEST_TAG;
-use lictor_api::http::status::Member;
+use lictor_client::{Request, status::Member};
 use lictor_cluster::{EndsQuorum, Exit, Voter, may_go};
 use lictor_config::Config;
 use lictor_io::{

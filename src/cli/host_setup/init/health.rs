@@ -6,11 +6,8 @@ use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
 use super::{https, layout::Layout};
-use crate::{
-    client::{Client, Request},
-    output::print_error,
-};
-use lictor_api::http::status::Problem;
+use crate::{client::Client, output::print_error};
+use lictor_client::{Request, status::Problem};
 use lictor_cluster::problems::Code;
 use lictor_config::Config;
 use lictor_io::pace::wait_until;

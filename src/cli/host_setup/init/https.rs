@@ -8,10 +8,8 @@ use super::{
     render::HTTPS_FILE,
     unit,
 };
-use crate::{
-    client::{Client, Request},
-    output::report,
-};
+use crate::{client::Client, output::report};
+use lictor_client::Request;
 use lictor_io::atomic_file;
 
 /// Adds the file with the setting, and restarts the unit. Returns `false` if the host had the setting.

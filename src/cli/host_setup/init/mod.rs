@@ -46,7 +46,7 @@ use self::{
 };
 use super::{cert, dns_install};
 use crate::{
-    client::{Client, Request, block_on},
+    client::{Client, block_on},
     failure::{Failure, Outcome, ResultExt},
     output::{print_error, print_serialized, report},
 };
@@ -55,6 +55,7 @@ use lictor_admission::{
     host::{HostKey, KEY_FILE},
 };
 use lictor_catalog::HostRole;
+use lictor_client::Request;
 use lictor_config::{AddressSource, Config, Flags, UNPROTECTED_KEY, load, parse_flags};
 use lictor_io::{atomic_file, host, net::reachable_address};
 

@@ -16,7 +16,7 @@ use super::{
     user::User,
 };
 use crate::{
-    client::{Request, block_on},
+    client::block_on,
     failure::{Failure, Outcome},
     output::report,
 };
@@ -24,6 +24,7 @@ use lictor_admission::host::{
     HostKey, KEY_FILE, Stored,
     rejoin::{Mover, Order, Primary, RejoinError},
 };
+use lictor_client::Request;
 use lictor_cluster::{join::JoinAddress, node::data_dir::REJOIN_FILE};
 use lictor_config::{Config, load, parse_flags};
 use lictor_io::atomic_file::{self, with_path};

@@ -1,7 +1,8 @@
 //! Writes the config entries that `lictor import` copies. They are sent as sets, because they depend on each other.
 
 use super::kinds::Object;
-use crate::client::{Client, ClientError, Request};
+use crate::client::Client;
+use lictor_client::{ClientError, Request};
 
 /// Maximum size of the entries in one request. It is below the limit of an agent for a body.
 const SET_BYTES_MAX: usize = 400 << 10;

@@ -5,8 +5,9 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use chrono::{DateTime, SecondsFormat};
 use serde_json::{Value, json};
 
-use crate::{client::Request, kv};
+use crate::kv;
 use lictor_catalog::config_entry::ConfigEntry;
+use lictor_client::Request;
 use lictor_consul::import::{plan::BYTES_MAX, rows::is_empty};
 
 /// A kind of object. Consul and lictor return it in the same form.

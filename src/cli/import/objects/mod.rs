@@ -16,10 +16,11 @@ use super::{
     write::{batch_length, commit},
 };
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::{Failure, ResultExt},
     output::report,
 };
+use lictor_client::{ClientError, Request};
 use lictor_consul::import::{Counts, rows::is_equal};
 
 pub use kinds::{Kind, select};

@@ -16,14 +16,15 @@ use self::{
     read::{ReadError, read},
 };
 use crate::{
-    client::{Client, ClientError},
+    client::Client,
     failure::{Failure, Outcome},
     flags::{duration_text, parse_duration},
     host_setup::init::{self, journal, layout::SYSTEM_DATA, unit},
     output::{OutputFormat, print, print_error, print_json},
 };
-use lictor_api::http::{
-    Time,
+use lictor_client::{
+    ClientError,
+    routes::Time,
     status::{OverallStatus, Problem, Status},
 };
 use lictor_cluster::problems::Code;

@@ -5,8 +5,11 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 
-use crate::client::{Client, ClientError, Request};
-use lictor_api::http::status::{Fetched, GatherError, Problem, Source, Status, gather};
+use crate::client::Client;
+use lictor_client::{
+    ClientError, Request,
+    status::{Fetched, GatherError, Problem, Source, Status, gather},
+};
 
 /// Why there is no status.
 pub enum ReadError {

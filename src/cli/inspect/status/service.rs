@@ -6,13 +6,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::read::{ReadError, read};
-use crate::{
-    client::{Client, Request},
-    failure::Failure,
-    flags::duration_text,
-    output::print_error,
+use crate::{client::Client, failure::Failure, flags::duration_text, output::print_error};
+use lictor_client::{
+    Request,
+    routes::{Counts, List},
+    status::{Condition, OverallStatus, ServiceHealth},
 };
-use lictor_api::http::status::{Condition, Counts, List, OverallStatus, ServiceHealth};
 use lictor_io::{pace::STEADY, telemetry::escape_controls};
 
 /// The verdict about one service.

@@ -2,9 +2,9 @@
 
 use super::layout::Layout;
 use crate::{inspect::history, output::count};
-use lictor_api::http::{
-    Time,
-    status::{Condition, Counts, FailingCheck, List, Problem, Server, ServiceHealth, Status},
+use lictor_client::{
+    routes::{Counts, FailingCheck, List, Time},
+    status::{Condition, Problem, Server, ServiceHealth, Status},
 };
 use lictor_cluster::problems::{Kind, Severity};
 

@@ -11,7 +11,7 @@ use super::{
     source::Source,
 };
 use crate::{
-    client::{Client, ClientError, Request},
+    client::Client,
     failure::{Failure, Outcome},
     import::write::commit,
     kv::{self, transfer::fits_in_path},
@@ -19,6 +19,7 @@ use crate::{
     output::{count, print, print_error, report},
 };
 use lictor_catalog::{Behavior, Catalog, Entry, config_entry::to_json};
+use lictor_client::{ClientError, Request};
 use lictor_consul::import::plan::{BYTES_MAX, OPERATIONS_MAX};
 
 struct Recovery<'a> {

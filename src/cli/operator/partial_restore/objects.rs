@@ -7,12 +7,13 @@ use super::{
     source::Source,
 };
 use crate::{
-    client::{Client, Request, if_found},
+    client::Client,
     failure::{Outcome, ResultExt},
     output::{print_line, value_text},
 };
 use lictor_api::http::query_json;
 use lictor_catalog::{config_entry::EntryKind, fold};
+use lictor_client::{Request, if_found};
 
 pub async fn recover_entry(
     client: &Client,

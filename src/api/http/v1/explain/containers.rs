@@ -4,9 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::elsewhere;
 use crate::http::{
-    containers::{ContainerInstance, ExplainedContainer},
     request::Call,
-    status::Problem,
     v1::operator::problems::{DATACENTER_ROUTE, visible},
 };
 use lictor_catalog::{
@@ -15,6 +13,10 @@ use lictor_catalog::{
     container_in, container_source, fold,
 };
 use lictor_check::cut_output;
+use lictor_client::{
+    routes::{ContainerInstance, ExplainedContainer},
+    status::Problem,
+};
 use lictor_cluster::problems::Code;
 use lictor_dns::{ExplainedInstance, Explanation};
 

@@ -22,7 +22,6 @@ use tokio_stream::StreamExt;
 
 use self::note::NoteKind;
 use crate::http::{
-    containers::ExplainedContainer,
     request::Call,
     response::{Body, HttpError, Outcome, Reply},
     routing::{AnsweredBy, FILTERED, Requirement::Objects, Route},
@@ -32,6 +31,7 @@ use lictor_catalog::{
     acl::{Operation, Resource},
     fold, msgpack,
 };
+use lictor_client::routes::ExplainedContainer;
 use lictor_cluster::problems;
 use lictor_dns::{
     ConditionStatus, ExplainedCheck, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation,

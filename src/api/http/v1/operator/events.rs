@@ -1,12 +1,12 @@
 //! `/v1/operator/events`, which Consul does not have: recent destructive writes, and the clients that have requested them.
 
 use crate::http::{
-    health_history::Time,
     request::Call,
     response::{Json, Outcome, Reply},
     routing::{Enterprise, Requirement::Objects, Route},
 };
 use lictor_catalog::acl::Resource;
+use lictor_client::routes::Time;
 use lictor_rpc::{Actor, WriteEvent};
 
 pub const ROUTES: &[Route] =

@@ -4,7 +4,6 @@ use chrono::{DateTime, SecondsFormat};
 use hyper::StatusCode;
 
 use crate::http::{
-    primary::{CONFIRM_PATH, LossReport, MOVE_PATH, PATH, RoleState},
     request::Call,
     response::{HttpError, Outcome, Reply},
     routing::{
@@ -15,6 +14,7 @@ use crate::http::{
 };
 use lictor_admission::decide::rights::check_management;
 use lictor_catalog::acl::Resource;
+use lictor_client::routes::primary::{CONFIRM_PATH, LossReport, MOVE_PATH, PATH, RoleState};
 use lictor_cluster::{
     Repeat,
     federation::{MoveError, MoveOrder},

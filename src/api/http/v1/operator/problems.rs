@@ -5,13 +5,13 @@ use crate::http::{
     request::Call,
     response::{HttpError, Outcome, Reply},
     routing::{AnsweredBy, Enterprise, Requirement::Objects, Route},
-    status,
 };
 use lictor_catalog::{
     Text,
     acl::{Operation, Resource},
     syntax::first_names,
 };
+use lictor_client::status;
 use lictor_cluster::problems::{self, Code, Kind, texts};
 use lictor_rpc::Problem;
 

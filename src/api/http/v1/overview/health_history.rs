@@ -15,13 +15,13 @@ use super::{
     planned::selects_role,
 };
 use crate::http::{
-    health_history::{CheckList, Gap, HealthHistory, HistoryQuery, Position, Time},
+    health_history::{HealthHistory, HistoryQuery},
     request::Call,
     response::{Body, HttpError, Outcome, Reply},
     routing::{FILTERED, Requirement::Objects, Route},
-    typed_time::TypedTime,
 };
 use lictor_catalog::Level;
+use lictor_client::routes::{CheckList, Gap, Position, Time, TypedTime};
 use lictor_cluster::requests::own_request::{OwnRequest, OwnResponse};
 
 pub const ROUTES: &[Route] = &[

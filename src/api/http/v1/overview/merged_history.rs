@@ -6,9 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::http::health_history::{
-    EventList, Gap, HistoryEvent, InstanceHistory, InstanceList, Outage, Time,
-};
+use lictor_client::routes::{EventList, Gap, HistoryEvent, InstanceHistory, InstanceList, Outage, Time};
 
 /// A response from the history of one server.
 pub trait History: Clone + Serialize + DeserializeOwned {

@@ -21,12 +21,12 @@ use crate::http::{
     request::{Call, Scope, blocking_query::visible_node},
     response::{HttpError, Json, Outcome, encode},
     routing::{Requirement::Objects, Route},
-    status::Condition,
 };
 use lictor_catalog::{
     Access, Check, Health, HealthCounts, Instance, ListPart, ListRange, NodeEntry, Status, Text, View, fold,
     output_or_reason,
 };
+use lictor_client::status::Condition;
 use lictor_cluster::watch::Topics;
 
 pub const ROUTES: &[Route] = &[

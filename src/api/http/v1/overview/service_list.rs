@@ -7,10 +7,10 @@ use std::{
 };
 
 use super::planned::is_in_maintenance;
-use crate::http::status::{Condition, Counts};
 use lictor_catalog::{
     Authorization, HealthCounts, Instance, ListPart, ListRange, Service, ServiceEntry, Text, View, fold,
 };
+use lictor_client::{routes::Counts, status::Condition};
 
 /// Maximum number of sources that the list of services offers as filters. Further ones are left out.
 const SOURCES_MAX: usize = 20;

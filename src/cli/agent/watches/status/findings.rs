@@ -6,10 +6,10 @@ use std::{collections::BTreeMap, fmt::Display, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use lictor_api::http::status::{Condition, Problem, ServiceHealth, Status};
 use lictor_catalog::{
     Access, Catalog, Check, HOST_SHUTDOWN, Health, NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE, fold,
 };
+use lictor_client::status::{Condition, Problem, ServiceHealth, Status};
 use lictor_cluster::problems::{Code, Kind};
 
 /// What one round of a watch has found.

@@ -23,11 +23,11 @@ use super::{
     context::{Context, warn_if_hidden},
     handler::{self, HandlerError, Input},
 };
-use crate::client::{Client, Request, Visibility};
+use crate::client::{Client, Visibility};
 use lictor_agent::TestWatches;
-use lictor_api::http::{WatchTest, status::Status};
 use lictor_catalog::Subscribe;
 use lictor_check::Trust;
+use lictor_client::{Request, routes::WatchTest, status::Status};
 use lictor_cluster::{Cluster, Identity, problems::Code};
 use lictor_config::{Handler, Watch, WatchTarget};
 use lictor_io::{clock::now, driver::Driver, pace::SLOW, supervisor::Job};

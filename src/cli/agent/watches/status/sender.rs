@@ -6,7 +6,7 @@ use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 
 use super::tracker::Duty;
-use lictor_api::http::status::Status;
+use lictor_client::status::Status;
 use lictor_cluster::{Cluster, problems::Code};
 use lictor_config::{Handler, Watch};
 

@@ -7,13 +7,12 @@ use super::{
     lost_primary,
     member::Member,
     names, overload,
-    overview::{FailingCheck, List, NodeSummary, ServiceSummary},
     problem::Problem,
     servers::{self, Server},
     services::ServiceHealth,
     versions::{AgentVersions, VersionCount, VersionScope},
 };
-use crate::http::health_history::CheckHistory;
+use crate::routes::{CheckHistory, FailingCheck, List, NodeSummary, ServiceSummary};
 use lictor_cluster::problems::{Code, Kind};
 
 /// The response of `/v1/agent/status`, and the output of `lictor status -format=json`.

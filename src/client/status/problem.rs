@@ -38,7 +38,7 @@ impl Problem {
     }
 
     /// Returns a problem that an agent has reported. `code` may be empty.
-    pub(crate) fn reported(kind: &str, code: &str, node: &str, text: &str) -> Problem {
+    pub fn reported(kind: &str, code: &str, node: &str, text: &str) -> Problem {
         Problem {
             kind: kind.into(),
             code: if code.is_empty() { kind } else { code }.into(),

@@ -3,11 +3,11 @@
 use serde_json::{from_value, json};
 
 use super::{
-    Condition, Counts, Facts, FailingCheck, Member,
+    Condition, Facts, Member,
     OverallStatus::{Failing, Healthy, Unknown},
-    Problem, ServiceSummary, Status,
+    Problem, Status,
 };
-use crate::http::health_history::{CheckHistory, Time};
+use crate::routes::{CheckHistory, Counts, FailingCheck, ServiceSummary, Time};
 use lictor_catalog::Level;
 use lictor_cluster::problems::{Code, Severity};
 

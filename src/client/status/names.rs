@@ -1,11 +1,10 @@
 //! Adds the names that have lost their answer to the health of the services.
 
 use super::{
-    overview::{Counts, List},
     problem::Problem,
     services::{Condition, ServiceHealth},
 };
-use crate::http::names::NameOutage;
+use crate::routes::{Counts, List, NameOutage};
 use lictor_cluster::problems::Code;
 
 /// Maximum number of services in the status, and of notes about names. Further services are only counted.

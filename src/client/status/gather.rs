@@ -7,17 +7,8 @@ use hyper::{Method, StatusCode};
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::time::sleep;
 
-use super::{
-    member::Member,
-    overview::{List, Overview, ServiceSummary},
-    problem::Problem,
-    servers::is_cut_off,
-    versions::Pool,
-};
-use crate::http::{
-    health_history::{CheckHistory, CheckList},
-    names::NameOutage,
-};
+use super::{member::Member, problem::Problem, servers::is_cut_off, versions::Pool};
+use crate::routes::{CheckHistory, CheckList, List, NameOutage, Overview, ServiceSummary};
 use lictor_cluster::problems::{Code, Kind};
 
 /// The routes of an agent, as one caller sees them.
@@ -110,7 +101,7 @@ const ELECTION_WAIT: Duration = Duration::from_secs(1);
 
 impl Facts {
     /// Removes what the agent knows about itself and from gossip, for the status of another datacenter.
-    pub(crate) fn forget_own_datacenter(&mut self) {
+    pub fn forget_own_datacenter(&mut self) {
         self.agent_problems.clear();
         self.pool = Pool::default();
         self.wan_members.clear();

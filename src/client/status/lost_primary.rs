@@ -4,7 +4,7 @@ use super::problem::Problem;
 use lictor_cluster::problems::{Code, follows_from_lost_primary, texts};
 
 /// Puts a lost primary datacenter first, and removes its consequences.
-pub(crate) fn remove_consequences(problems: &mut Vec<Problem>) {
+pub fn remove_consequences(problems: &mut Vec<Problem>) {
     let is_lost = |problem: &&Problem| problem.code == Code::PrimaryUnreachable.row().name;
     let Some(lost) = problems.iter().rfind(is_lost).cloned() else { return };
     let primary = texts::lost_primary_in(&lost.text);

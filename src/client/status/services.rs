@@ -4,8 +4,7 @@ use std::{cmp::Reverse, slice};
 
 use serde::{Deserialize, Serialize};
 
-use super::overview::{Counts, ServiceSummary};
-use crate::http::health_history::{CheckHistory, Time};
+use crate::routes::{CheckHistory, Counts, ServiceSummary, Time};
 use lictor_catalog::Level;
 
 /// The health of a service together with its sidecars.

@@ -5,10 +5,6 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
 
-use crate::{
-    failure::{Outcome, ResultExt},
-    output::{OutputFormat, print_json},
-};
 use lictor_io::net::{http1::Connection, tls::explain};
 
 pub struct Response {
@@ -17,6 +13,8 @@ pub struct Response {
     pub index: u64,
     /// Whether the response lacks results that the access token does not permit reading.
     pub is_filtered: bool,
+    /// Whether the agent denies what no rule permits. It then does not tell a client without a token what it hides.
+    pub denies_by_default: bool,
     /// The name of the [`lictor_rpc::ErrorKind`] of a failed request. Consul sends none.
     pub error_kind: Option<String>,
     /// What the user should know about a request that has succeeded.
@@ -24,16 +22,6 @@ pub struct Response {
     /// The header that describes the undo file of a write.
     pub undo: Option<String>,
     pub body: Bytes,
-}
-
-/// What access control has left out of a response.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum Visibility {
-    #[default]
-    Complete,
-    Filtered,
-    /// The request had no token, so the agent does not say what it hides.
-    Anonymous,
 }
 
 /// Why a request failed.
@@ -54,17 +42,6 @@ impl Response {
     pub fn read<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         serde_json::from_slice(&self.body)
             .map_err(|error| ClientError::Failed(format!("invalid response: {error}")))
-    }
-
-    /// Prints the body if the output format is JSON, and otherwise passes the parsed body to `pretty`. `what` is the
-    /// start of the error for an invalid body.
-    pub fn print<T: DeserializeOwned>(
-        &self,
-        output: &OutputFormat,
-        what: &str,
-        pretty: impl FnOnce(T) -> Outcome,
-    ) -> Outcome {
-        if output.is_json() { print_json(&self.body) } else { pretty(self.read().context(what)?) }
     }
 
     pub fn text(&self) -> String {

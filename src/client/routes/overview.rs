@@ -33,10 +33,10 @@ pub struct ServiceSummary {
     pub critical: usize,
     /// The sidecars, if the request had the parameter `fold`.
     #[serde(default, skip_serializing)]
-    pub(super) sidecars: Counts,
+    pub sidecars: Counts,
     /// The service names of these sidecars, if one of them fails.
     #[serde(default, skip_serializing)]
-    pub(super) sidecar_names: Vec<String>,
+    pub sidecar_names: Vec<String>,
 }
 
 /// Numbers of instances. Those that are neither passing nor critical have a warning.

@@ -4,11 +4,10 @@
 //! `lictor status` can run both itself for an agent that blocks the route.
 
 mod gather;
-pub(crate) mod lost_primary;
+pub mod lost_primary;
 mod member;
 mod names;
 mod overload;
-mod overview;
 mod problem;
 mod servers;
 mod services;
@@ -19,7 +18,6 @@ mod versions;
 
 pub use gather::{Facts, Fetched, GatherError, Source, gather};
 pub use member::Member;
-pub use overview::{Counts, FailingCheck, List, NodeSummary, ServiceSummary};
 pub use problem::Problem;
 pub use servers::Server;
 pub use services::{Condition, ServiceHealth};

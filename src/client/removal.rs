@@ -15,7 +15,7 @@ use lictor_admission::decide::remove::{Ending, Peer, RaftStep, Removal, RemoveEr
 
 pub const PATH: &str = "/v1/acl/removal/";
 /// The starts of the paths that the steps request.
-pub(crate) const STEP_PATHS: [&str; 6] = [
+pub const STEP_PATHS: [&str; 6] = [
     "/v1/acl/host/",
     "/v1/agent/force-leave/",
     "/v1/agent/members",

@@ -15,12 +15,13 @@ use hyper::{
 };
 use url::form_urlencoded;
 
-use crate::output::Progress;
-
 /// Timeout of a request that does not set its own.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 /// Time for the response after the maximum wait of a blocking query. Servers add up to 1/16 to that wait.
 const WAIT_MARGIN: Duration = Duration::from_secs(20);
+
+/// Gets the size of each piece of a body that is sent.
+type Progress = Box<dyn FnMut(u64) + Send>;
 
 /// Name and value of a query parameter.
 pub type Pair = (&'static str, String);
@@ -92,9 +93,9 @@ impl Request {
         self
     }
 
-    /// Shows the progress while the body is sent.
-    pub fn show_progress(self, progress: Progress) -> Request {
-        self.progress.set(Some(progress));
+    /// Calls a function with the size of each piece of the body that is sent.
+    pub fn on_progress(self, progress: impl FnMut(u64) + Send + 'static) -> Request {
+        self.progress.set(Some(Box::new(progress)));
         self
     }
 
@@ -122,13 +123,13 @@ impl Request {
         self.with("index", index.to_string()).with("wait", wait).deadline(deadline)
     }
 
-    pub fn upload(&self) -> Upload {
+    pub(super) fn upload(&self) -> Upload {
         Upload { rest: self.body.clone(), progress: self.progress.take() }
     }
 
     /// Returns the query string with the parameters of this request and `common_parameters`. Reads also get
     /// `read_parameters`, unless they must be consistent.
-    pub fn query(&self, common_parameters: &[Pair], read_parameters: &[Pair]) -> String {
+    pub(super) fn query(&self, common_parameters: &[Pair], read_parameters: &[Pair]) -> String {
         // A consistent read must not allow stale data.
         let allows_stale =
             self.method == Method::GET && !self.query.iter().any(|(name, _)| *name == "consistent");
@@ -168,7 +169,7 @@ impl Body for Upload {
         }
         let length = self.rest.len().min(PIECE_BYTES);
         let piece = self.rest.split_to(length);
-        self.progress.iter_mut().for_each(|progress| progress.add(piece.len() as u64));
+        self.progress.iter_mut().for_each(|progress| progress(piece.len() as u64));
         Poll::Ready(Some(Ok(Frame::data(piece))))
     }
 
