@@ -6,7 +6,7 @@ use crate::{
     client::Client,
     failure::{Failure, ResultExt},
 };
-use lictor_client::Request;
+use lictor_client::{Request, routes::AgentOverview};
 
 const MISSING: &str = "This command creates a token, which needs the permission acl:write. Run it with sudo on the host with admin.token, \
                        or pass such a token with -token-file.";
@@ -15,9 +15,9 @@ const MISSING: &str = "This command creates a token, which needs the permission 
 pub async fn has_access_control(client: &Client) -> Result<bool, Failure> {
     // The response lacks the name of the node if the token may not read it, which does not matter here.
     client.omit_hidden_warning();
-    let overview: Value =
+    let overview: AgentOverview =
         client.read(Request::get("/v1/agent/overview")).await.context("Error querying the agent")?;
-    Ok(overview["ACLsEnabled"] == true)
+    Ok(overview.acls_enabled)
 }
 
 /// Fails with advice unless the token of the command has the right `acl:write`.

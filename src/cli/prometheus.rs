@@ -20,7 +20,7 @@ use crate::{
     host_setup::init::layout::{AUTHORITY, Layout},
     output::{count, print, print_error, print_exact, value_text},
 };
-use lictor_client::Request;
+use lictor_client::{Request, routes::ScrapeTarget};
 use lictor_io::{
     atomic_file::{self, with_path},
     host,
@@ -57,7 +57,7 @@ pub async fn prometheus(client: Client, flags: Prometheus) -> Outcome {
     if has_access_control {
         admin_right::require(&client).await?;
     }
-    let targets: Vec<Value> =
+    let targets: Vec<ScrapeTarget> =
         client.read(Request::get(TARGETS_PATH)).await.context("Error listing the agents")?;
     let without_https = agents_without_https(&client).await?;
     let datacenter = datacenters(&client).await?.into_iter().next().unwrap_or_default();

@@ -19,7 +19,10 @@ use lictor_api::http::PAGE_PATH;
 use lictor_catalog::acl::Builtin;
 use lictor_client::{
     ClientError, Request, if_found,
-    routes::primary::{self, RoleState},
+    routes::{
+        SignInCode,
+        primary::{self, RoleState},
+    },
 };
 use lictor_io::pace::{MODERATE, QUICK, wait_until};
 
@@ -41,13 +44,6 @@ struct Token {
     secret: String,
     #[serde(rename = "ExpirationTime")]
     expires: String,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct SignIn {
-    code: String,
-    valid_seconds: usize,
 }
 
 /// The primary datacenter, as the datacenter of the agent sees it.
@@ -129,7 +125,7 @@ pub async fn ui(mut client: Client, flags: Ui) -> Outcome {
         }
     };
 
-    let minutes = count(sign_in.valid_seconds.div_ceil(60), "minute");
+    let minutes = count(sign_in.valid_seconds.div_ceil(60) as usize, "minute");
     let links = links(&agent, &format!("{PAGE_PATH}#code={}", sign_in.code), &tunnel);
     let rights = if flags.read_only { "may only read" } else { "may change everything" };
     let expires = token.expires.parse::<DateTime<Utc>>().map(|time| time.format("%F %T UTC").to_string());
@@ -226,7 +222,7 @@ async fn read_only_policy(client: &Client, primary: &Primary) -> Result<String, 
 }
 
 /// Gives the token to the agent, as soon as that knows it.
-async fn hand_over(client: &Client, token: &Token) -> Result<SignIn, Failure> {
+async fn hand_over(client: &Client, token: &Token) -> Result<SignInCode, Failure> {
     let body = json!({"SecretID": token.secret}).to_string();
     let send = async || match client.read(Request::put("/v1/agent/sign-in").body(body.clone())).await {
         Err(ClientError::Status(409, _)) => {

@@ -64,7 +64,11 @@ impl Shared {
             ),
         ];
         let listeners = groups.into_iter().flat_map(|(protocol, addresses, protection)| {
-            addresses.into_iter().map(move |address| Listener { protocol, address, protection })
+            addresses.into_iter().map(move |address| Listener {
+                protocol: protocol.into(),
+                address,
+                protection,
+            })
         });
         listeners.collect()
     }
@@ -77,20 +81,20 @@ fn certificates(tls: &Tls) -> Vec<CertificateStatus> {
     let auto_encrypt = &settings.auto_encrypt;
     let is_automatic_for_rpc = auto_encrypt.requests || auto_encrypt.is_invited;
     let mut all: Vec<CertificateStatus> = Vec::new();
-    let mut add = |used_for, is_authority, file: Option<&PathBuf>, end_secs: Option<i64>, error| {
+    let mut add = |used_for: &str, is_authority, file: Option<&PathBuf>, end_secs: Option<i64>, error| {
         let file = file.map(|file| file.display().to_string());
         // The two certificates of an invited agent have no file.
         let may_share = file.is_some() || !auto_encrypt.is_for_https;
         if let Some(known) =
             all.iter_mut().find(|it| may_share && it.file == file && it.is_authority == is_authority)
         {
-            return known.used_for.push(used_for);
+            return known.used_for.push(used_for.into());
         }
         let end = end_secs.and_then(|secs| DateTime::from_timestamp(secs, 0));
         let expires = end.map(|end| end.to_rfc3339_opts(SecondsFormat::Secs, true));
         let seconds_left = end_secs.map(|secs| secs - now_secs);
         all.push(CertificateStatus {
-            used_for: vec![used_for],
+            used_for: vec![used_for.into()],
             is_authority,
             file,
             expires,

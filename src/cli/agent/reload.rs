@@ -1,6 +1,6 @@
 //! `lictor reload`: makes an agent reload its configuration, like SIGHUP.
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::{
@@ -8,31 +8,29 @@ use crate::{
     failure::{Outcome, ResultExt},
     output::{OutputFormat, print, print_error, print_serialized},
 };
-use lictor_client::Request;
+use lictor_client::{Request, routes::Reloaded};
 
-/// The response of the agent, and the output of `-format json`.
-#[derive(Deserialize, Serialize)]
+/// The output of `-format json`.
+#[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Reloaded {
-    #[serde(default)]
+struct Report {
     changed: bool,
-    changed_files: Vec<String>,
-    warnings: Vec<String>,
+    #[serde(flatten)]
+    reloaded: Reloaded,
 }
 
 pub async fn reload(client: Client, output: OutputFormat) -> Outcome {
     let request = Request::put("/v1/agent/reload").with("warnings", "").with("changes", "");
     let response = client.ok(request).await.context("Error reloading")?;
-    let mut reloaded = match response.read::<Reloaded>() {
-        Ok(reloaded) => Reloaded { changed: !reloaded.changed_files.is_empty(), ..reloaded },
-        // Consul sends no body.
-        Err(_) => Reloaded { changed: true, changed_files: Vec::new(), warnings: Vec::new() },
-    };
+    // Consul sends no body.
+    let reloaded = response.read::<Reloaded>().ok();
+    let changed = reloaded.as_ref().is_none_or(|reloaded| !reloaded.changed_files.is_empty());
+    let mut reloaded = reloaded.unwrap_or_default();
     // A token with the right to reload an agent may lack the right to read it.
     let agent = client.agent_info().await.unwrap_or_default();
     reloaded.warnings.extend(blocked_registrations(&agent));
     if output.is_json() {
-        return print_serialized(&reloaded);
+        return print_serialized(&Report { changed, reloaded });
     }
     reloaded.warnings.iter().for_each(|warning| print_error(format_args!("Warning: {warning}")));
     print("Configuration reload triggered")

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::invite::{allowed_services, datacenters, service_names};
@@ -14,7 +13,7 @@ use crate::{
     output::{OutputFormat, print, print_error, print_json, table},
 };
 use lictor_catalog::check_host_name;
-use lictor_client::Request;
+use lictor_client::{Request, routes::Host};
 
 #[derive(Args)]
 pub struct Hosts {
@@ -31,21 +30,6 @@ pub struct Hosts {
     add_services: Option<String>,
     #[command(flatten)]
     output: OutputFormat,
-}
-
-#[derive(Deserialize, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Host {
-    node: String,
-    datacenter: String,
-    role: String,
-    ephemeral: bool,
-    services: Vec<String>,
-    version: String,
-    status: String,
-    last_contact: Option<String>,
-    expires: Option<String>,
-    key_since: Option<String>,
 }
 
 /// Time limit for the response of a datacenter.
@@ -108,7 +92,7 @@ async fn list(client: &Client, datacenters: &[String], node: Option<&str>, outpu
 fn line(host: &Host) -> String {
     let Host { node, datacenter, status, .. } = host;
     let or_dash = |text: &str| if text.is_empty() { "-".to_string() } else { text.to_string() };
-    let role = if host.ephemeral { "ephemeral" } else { &host.role };
+    let role = if host.ephemeral { "ephemeral" } else { host.role.as_str() };
     let contact = match &**status {
         "alive" | "leaving" => "now",
         _ => host.last_contact.as_deref().unwrap_or("unknown"),
@@ -126,6 +110,7 @@ pub(super) async fn print_for_approval(client: &Client, datacenters: &[String]) 
     let mut hosts = Vec::from_iter(found.into_iter().flatten());
     hosts.sort_by(|a, b| a.key_since.cmp(&b.key_since));
     let line = |Host { node, datacenter, role, status, key_since, .. }: &Host| {
+        let role = role.as_str();
         format!("{node}\t{datacenter}\t{role}\t{status}\t{}", key_since.as_deref().unwrap_or("-"))
     };
     let head = "Node\tDatacenter\tRole\tStatus\tKey since".to_string();

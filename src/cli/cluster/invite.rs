@@ -9,7 +9,7 @@ use std::{
 };
 
 use clap::Args;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::json;
 
 use crate::{
@@ -19,7 +19,10 @@ use crate::{
     output::{OutputFormat, count, print, print_error, print_serialized, table},
 };
 use lictor_admission::InvitationLine;
-use lictor_client::{ClientError, Request, Response};
+use lictor_client::{
+    ClientError, Request, Response,
+    routes::{Invitation, Role},
+};
 use lictor_io::{
     atomic_file, clock,
     pace::{RAPID, wait_until},
@@ -64,27 +67,9 @@ pub struct Invite {
     output: OutputFormat,
 }
 
-#[derive(Deserialize, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Invitation {
-    #[serde(rename = "ID")]
-    id: String,
-    role: String,
-    datacenter: String,
-    uses: usize,
-    expiration_time: String,
-    services: Vec<String>,
-    #[serde(default)]
-    ephemeral: bool,
-    #[serde(default, skip_serializing)]
-    servers_removed: bool,
-    #[serde(default, skip_serializing)]
-    invitation: String,
-}
-
 /// The invitation that the flags ask for.
 struct Terms {
-    role: &'static str,
+    role: Role,
     datacenter: String,
     services: Vec<String>,
 }
@@ -146,11 +131,11 @@ fn choose_terms(flags: &Invite, known: &[String]) -> Result<Terms, Failure> {
                 "-datacenter: found {datacenter:?}; with -client, expected one of {known}"
             )));
         }
-        (false, _) => "datacenter",
-        (true, true) => "server",
-        (true, false) => "client",
+        (false, _) => Role::Datacenter,
+        (true, true) => Role::Server,
+        (true, false) => Role::Client,
     };
-    if role == "client" && datacenter != own && !flags.client && !flags.ephemeral {
+    if role == Role::Client && datacenter != own && !flags.client && !flags.ephemeral {
         print_error(format_args!(
             "Warning: {datacenter} exists already, so this invites client agents. In a script, add -client or -server."
         ));
@@ -195,9 +180,9 @@ async fn keep_in_file(client: &Client, flags: &Invite, terms: &Terms, path: &Pat
         let open: Vec<Invitation> = read_open(client).await?.read().context(LISTING)?;
         former = open.into_iter().find(|open| open.id == id);
         let fits = |open: &mut Invitation| {
-            open.has(terms)
-                && open.uses <= flags.uses as usize
-                && open.lasts(ttl)
+            has_terms(open, terms)
+                && open.uses <= flags.uses
+                && lasts(open, ttl)
                 && open.ephemeral == flags.ephemeral
                 && line.dns_name == flags.dns_name
         };
@@ -214,7 +199,8 @@ async fn keep_in_file(client: &Client, flags: &Invite, terms: &Terms, path: &Pat
         revoke(client, &invitation.id).await?;
         return Err(error).context("-output");
     }
-    Ok(Kept { changed: true, invitation })
+    // Only the file gets the secret.
+    Ok(Kept { changed: true, invitation: Invitation { invitation: String::new(), ..invitation } })
 }
 
 /// Lets commands that write the same file take turns. The file itself cannot be locked, because it is replaced.
@@ -230,20 +216,18 @@ async fn lock_directory_of(path: &Path) -> io::Result<File> {
     Ok(directory)
 }
 
-impl Invitation {
-    fn has(&self, terms: &Terms) -> bool {
-        let has_services = BTreeSet::from_iter(&self.services) == BTreeSet::from_iter(&terms.services);
-        self.role == terms.role && self.datacenter == terms.datacenter && has_services
-    }
+fn has_terms(invitation: &Invitation, terms: &Terms) -> bool {
+    let has_services = BTreeSet::from_iter(&invitation.services) == BTreeSet::from_iter(&terms.services);
+    invitation.role == terms.role && invitation.datacenter == terms.datacenter && has_services
+}
 
-    /// Returns whether a host can use this for at least half of `ttl`, so that a script has time to hand it out.
-    /// It must not last longer than `ttl` either, except by a difference between the clocks.
-    fn lasts(&self, ttl: Duration) -> bool {
-        let end = chrono::DateTime::parse_from_rfc3339(&self.expiration_time);
-        let now = clock::utc();
-        !self.servers_removed
-            && end.is_ok_and(|end| end >= now + ttl / 2 && end <= now + ttl + CLOCK_DIFFERENCE)
-    }
+/// Returns whether a host can use this for at least half of `ttl`, so that a script has time to hand it out.
+/// It must not last longer than `ttl` either, except by a difference between the clocks.
+fn lasts(invitation: &Invitation, ttl: Duration) -> bool {
+    let end = chrono::DateTime::parse_from_rfc3339(&invitation.expiration_time);
+    let now = clock::utc();
+    !invitation.servers_removed
+        && end.is_ok_and(|end| end >= now + ttl / 2 && end <= now + ttl + CLOCK_DIFFERENCE)
 }
 
 /// Splits the value of `-services` into names in lower case, without duplicates.
@@ -264,11 +248,12 @@ pub fn allowed_services(names: &[String]) -> String {
 
 fn describe_hosts(invitation: &Invitation) -> String {
     let Invitation { role, datacenter, uses, ephemeral, .. } = invitation;
-    match &**role {
-        "datacenter" => format!("the first server of the new datacenter {datacenter}"),
-        "server" => format!("{} of {datacenter}", count(*uses, "server")),
-        _ if *ephemeral => format!("{} of {datacenter}", count(*uses, "ephemeral client agent")),
-        _ => format!("{} of {datacenter}", count(*uses, "client agent")),
+    let uses = *uses as usize;
+    match role {
+        Role::Datacenter => format!("the first server of the new datacenter {datacenter}"),
+        Role::Server => format!("{} of {datacenter}", count(uses, "server")),
+        Role::Client if *ephemeral => format!("{} of {datacenter}", count(uses, "ephemeral client agent")),
+        Role::Client => format!("{} of {datacenter}", count(uses, "client agent")),
     }
 }
 
@@ -306,7 +291,7 @@ async fn list(client: &Client, output: &OutputFormat) -> Outcome {
     output.print(&read_open(client).await?, LISTING, |all: Vec<Invitation>| {
         let line = |it: &Invitation| {
             let Invitation { id, role, datacenter, uses, expiration_time, services, .. } = it;
-            let role = if it.ephemeral { "ephemeral" } else { role };
+            let role = if it.ephemeral { "ephemeral" } else { role.as_str() };
             format!("{id}\t{role}\t{datacenter}\t{uses}\t{expiration_time}\t{}", services.join(","))
         };
         let head = "ID\tRole\tDatacenter\tUses left\tExpires\tServices".to_string();

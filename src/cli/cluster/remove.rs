@@ -21,6 +21,7 @@ use lictor_catalog::check_host_name;
 use lictor_client::{
     ClientError, Request,
     removal::{Attempt, PATH, Removed, StepError},
+    routes::Invitation,
     status::Source,
 };
 use lictor_io::{
@@ -279,11 +280,11 @@ async fn remove_datacenter(client: &Client, name: &str, is_confirmed: bool) -> O
 
 /// Names the open invitations whose servers have all been removed.
 async fn warn_of_invitations(client: &Client) {
-    let open: Vec<Value> = client.read(Request::get("/v1/acl/invitations")).await.unwrap_or_default();
-    for invitation in open.iter().filter(|invitation| invitation["ServersRemoved"] == true) {
+    let open: Vec<Invitation> = client.read(Request::get("/v1/acl/invitations")).await.unwrap_or_default();
+    for invitation in open.iter().filter(|invitation| invitation.servers_removed) {
         print_error(format_args!(
             "Warning: all servers in the invitation {} are removed. Replace it, unless it has -dns-name.",
-            value_text(&invitation["ID"])
+            invitation.id
         ));
     }
 }

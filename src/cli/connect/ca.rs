@@ -8,9 +8,9 @@ use serde_json::Value;
 use crate::{
     client::Client,
     failure::{Failure, Outcome, ResultExt},
-    output::{print, print_bytes, print_exact, reformat, value_text},
+    output::{print, print_bytes, print_exact, reformat},
 };
-use lictor_client::Request;
+use lictor_client::{Request, routes::ExportedRoot};
 
 #[derive(Args)]
 pub struct SetConfig {
@@ -51,7 +51,7 @@ pub async fn set_config(client: Client, arguments: SetConfig) -> Outcome {
 }
 
 pub async fn export(client: Client, (): ()) -> Outcome {
-    let root: Value =
+    let root: ExportedRoot =
         client.read(Request::post("/v1/connect/ca/export")).await.context("Error exporting the root")?;
-    print_bytes((value_text(&root["RootCert"]) + &value_text(&root["PrivateKey"])).as_bytes())
+    print_bytes((root.root_cert + &root.private_key).as_bytes())
 }

@@ -1,23 +1,14 @@
 //! `lictor connect status`: shows whether each proxy is connected and has accepted its configuration.
 
-use serde::Deserialize;
-use serde_json::Value;
+use serde_json::json;
 
 use crate::{
     client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, print, print_json, print_line, table},
 };
-use lictor_client::Request;
+use lictor_client::{Request, routes::ProxyList};
 use lictor_mesh::xds::{ProxyStatus, State};
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Report {
-    proxies: Vec<ProxyStatus>,
-    /// Why proxies may be missing in the list.
-    errors: Vec<String>,
-}
 
 /// Exit code if a proxy is neither up to date nor being updated.
 const FAILING: u8 = 1;
@@ -26,14 +17,13 @@ const UNKNOWN: u8 = 2;
 const CONTEXT: &str = "Error reading the state of the proxies";
 
 pub async fn status(client: Client, output: OutputFormat) -> Outcome {
-    let response = client.read::<Value>(Request::get("/v1/agent/connect/proxies")).await;
-    let response = response.context(CONTEXT).map_err(Failure::unknown)?;
-    let Report { proxies, errors } =
-        Report::deserialize(&response).context(CONTEXT).map_err(Failure::unknown)?;
+    let list = client.read::<ProxyList>(Request::get("/v1/agent/connect/proxies")).await;
+    let list = list.context(CONTEXT).map_err(Failure::unknown)?;
+    let ProxyList { proxies, errors } = &list;
     if output.is_json() {
-        print_json(response.to_string().as_bytes())?;
+        print_json(json!(list).to_string().as_bytes())?;
     } else {
-        print_report(&proxies, &errors)?;
+        print_report(proxies, errors)?;
     }
     if proxies.iter().any(|proxy| !matches!(proxy.state, State::UpToDate | State::Updating)) {
         return Err(Failure::silent(FAILING));

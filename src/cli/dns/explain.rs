@@ -1,7 +1,6 @@
 //! `lictor explain`: prints the DNS response to a name, and why each instance is in it or not.
 
 use clap::Args;
-use serde::Deserialize;
 
 use super::users;
 use crate::{
@@ -12,7 +11,7 @@ use crate::{
 };
 use lictor_client::{
     Request,
-    routes::{ContainerInstance, ContainerLabel, ExplainedContainer, Time, TypedTime},
+    routes::{ContainerInstance, ContainerLabel, ExplainedContainer, OfContainer, Time, TypedTime},
 };
 use lictor_dns::{
     Condition, ConditionStatus, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation,
@@ -35,13 +34,6 @@ pub struct Explain {
     /// record type, such as SRV (default: A, and PTR for an address)
     #[arg(value_name = "TYPE")]
     record_type: Option<String>,
-}
-
-/// The part of a response that exists if the name is that of a container.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct OfContainer {
-    container: Option<ExplainedContainer>,
 }
 
 /// Ends with code 1 if the response has no records, and with code 2 if there is no explanation. Scripts can check a name

@@ -1,26 +1,19 @@
 //! `lictor dns flush`: makes an agent forget the responses of its recursors.
 
 use clap::Args;
-use serde::Deserialize;
 
 use crate::{
     client::Client,
     failure::{Outcome, ResultExt},
     output::print,
 };
-use lictor_client::Request;
+use lictor_client::{Request, routes::Flushed};
 
 #[derive(Args)]
 pub struct Flush {
     /// remove only the responses for this name and the names below it
     #[arg(value_name = "NAME")]
     name: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Flushed {
-    #[serde(rename = "Removed")]
-    removed: u64,
 }
 
 pub async fn flush(client: Client, Flush { name }: Flush) -> Outcome {

@@ -12,7 +12,6 @@ pub(crate) mod write;
 use std::{collections::BTreeSet, time::Duration};
 
 use clap::Args;
-use serde::Deserialize;
 use tokio::time::{Instant, sleep_until};
 
 use self::{
@@ -29,7 +28,7 @@ use super::{
     flags::is_set,
     output::{count, print, print_error},
 };
-use lictor_client::{ClientError, Request, if_found, status::Member};
+use lictor_client::{ClientError, Request, if_found, routes::Overview, status::Member};
 use lictor_consul::import::{
     Counts,
     plan::{Catalog, KeptCounts, MissingPolicy, compare, count_copies, remove_copies},
@@ -79,12 +78,6 @@ struct CopiedCatalog {
 }
 
 /// The part of the response of `/v1/catalog/overview` that describes a restore.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Overview {
-    restored: Option<Restored>,
-}
-
 const NOT_COPIED: &str = "some objects could not be copied";
 /// Time between a change and the comparison, so that changes that belong together are written together.
 const DELAY: Duration = Duration::from_millis(50);
@@ -171,7 +164,7 @@ async fn require_lictor(target: &Client, follows: bool) -> Outcome {
 async fn read_restored(target: &Client, own: &Catalog<'_>) -> Result<Option<Restored>, ClientError> {
     let request = Request::get("/v1/catalog/overview").with("limit", "0").with("restored", "");
     // A stale response may come from a replica, which has no sessions.
-    let restored = target.read::<Overview>(request.with("consistent", "")).await?.restored;
+    let restored = target.read::<Overview>(request.with("consistent", "")).await?.restored.flatten();
     match own.awaiting_node() {
         Some((node, true)) if restored.is_none() => Err(ClientError::Failed(unknown_snapshot(node))),
         _ => Ok(restored),

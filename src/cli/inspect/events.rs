@@ -3,11 +3,10 @@
 use std::{collections::VecDeque, time::Duration};
 
 use clap::Args;
-use serde_json::Value;
 
 use super::{
     past_events::PastEvents,
-    write_events::{self, field, print},
+    write_events::{self, print},
 };
 use crate::{
     child::Interrupt,
@@ -15,7 +14,7 @@ use crate::{
     failure::{Failure, Outcome, ResultExt},
     output::print_error,
 };
-use lictor_client::{ClientError, Request};
+use lictor_client::{ClientError, Request, routes::Event};
 
 #[derive(Args)]
 pub struct Events {
@@ -60,7 +59,7 @@ async fn print_events(client: &mut Client, arguments: &Events) -> Outcome {
     let of_servers = write_events::read_or_warn(client).await;
     let mut waiting = of_servers.iter().peekable();
     for event in &of_agent {
-        while let Some(earlier) = waiting.next_if(|other| field(other, "Time") <= field(event, "Time")) {
+        while let Some(earlier) = waiting.next_if(|other| other.time <= event.time) {
             print(earlier, is_json)?;
         }
         print(event, is_json)?;
@@ -69,7 +68,7 @@ async fn print_events(client: &mut Client, arguments: &Events) -> Outcome {
     if !arguments.follow {
         return Ok(());
     }
-    let printed = of_agent.last().map_or("", |event| field(event, "Time"));
+    let printed = of_agent.last().map_or("", |event| &event.time);
     tokio::select! {
         outcome = follow_agent(client, index, printed.into(), is_json) => outcome,
         outcome = follow_servers(client, &of_servers, is_json) => outcome,
@@ -83,7 +82,7 @@ async fn follow_agent(client: &Client, mut index: u64, mut printed: String, is_j
             Ok((events, new_index)) => {
                 events.iter().try_for_each(|event| print(event, is_json))?;
                 index = new_index;
-                printed = events.last().map_or(printed, |event| field(event, "Time").into());
+                printed = events.last().map_or(printed, |event| event.time.clone());
             }
             Err(error) => {
                 let pause = RETRY_PAUSE.as_secs();
@@ -97,16 +96,16 @@ async fn follow_agent(client: &Client, mut index: u64, mut printed: String, is_j
 }
 
 /// Prints the new events of the servers. Errors are not printed, because the agent's own events report an outage.
-async fn follow_servers(client: &Client, printed: &[Value], is_json: bool) -> Outcome {
-    let mut known = VecDeque::from_iter(printed.iter().map(|event| event["ID"].clone()));
+async fn follow_servers(client: &Client, printed: &[Event], is_json: bool) -> Outcome {
+    let mut known = VecDeque::from_iter(printed.iter().map(|event| event.id.clone()));
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         for event in write_events::read(client).await.unwrap_or_default() {
-            match known.iter().position(|id| *id == event["ID"]) {
+            match known.iter().position(|id| *id == event.id) {
                 Some(position) => drop(known.remove(position)),
                 None => print(&event, is_json)?,
             }
-            known.push_front(event["ID"].clone());
+            known.push_front(event.id.clone());
         }
         known.truncate(KNOWN_MAX);
     }
@@ -114,15 +113,14 @@ async fn follow_servers(client: &Client, printed: &[Value], is_json: bool) -> Ou
 
 /// Waits until there are events after `index`, and returns them with the index of the latest one. With index 0, returns
 /// the events after the time `printed` at once.
-async fn read_after(client: &Client, index: u64, printed: &str) -> Result<(Vec<Value>, u64), ClientError> {
+async fn read_after(client: &Client, index: u64, printed: &str) -> Result<(Vec<Event>, u64), ClientError> {
     let response = client.ok(Request::get("/v1/agent/events").newer_than(index, WAIT)).await?;
-    let mut events: Vec<Value> = response.read()?;
+    let mut events: Vec<Event> = response.read()?;
     // An agent counts from 1 again after a restart.
     let known = if response.index < index { 0 } else { index };
-    // All times have the same format, so their order is that of the texts.
-    let is_new = |event: &Value| match known {
-        0 => event["Time"].as_str().is_some_and(|time| time > printed),
-        known => event["Index"].as_u64().is_some_and(|index| index > known),
+    let is_new = |event: &Event| match known {
+        0 => *event.time > *printed,
+        known => event.index > known,
     };
     events.retain(is_new);
     Ok((events, response.index))

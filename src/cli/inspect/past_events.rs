@@ -1,11 +1,11 @@
 //! `lictor events` with `-service`, `-node` or `-since`: prints changes from the history that the servers keep.
 
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
     history::{describe_gap, parse_time, print_reading},
-    write_events::{self, field},
+    write_events,
 };
 use crate::{
     client::Client,
@@ -15,7 +15,7 @@ use crate::{
 };
 use lictor_client::{
     Request,
-    routes::{EventList, Gap, HistoryEvent, Time, TypedTime},
+    routes::{Event, EventList, Gap, HistoryEvent, Time, TypedTime},
 };
 
 #[derive(Args)]
@@ -74,15 +74,14 @@ impl PastEvents {
             print_error(format_args!("The history begins at {} UTC.", pages[0].since.utc().format("%F %T")));
         }
 
-        let is_wanted = |event: &Value| {
-            let has_name = |key, name: &Option<String>| {
-                name.iter().all(|name| name.eq_ignore_ascii_case(field(event, key)))
+        let is_wanted = |event: &Event| {
+            let is_named = |wanted: &Option<String>, name: &str| {
+                wanted.iter().all(|wanted| wanted.eq_ignore_ascii_case(name))
             };
-            let time = field(event, "Time");
-            has_name("Service", &service)
-                && has_name("Node", &self.node)
-                && since.is_none_or(|since| *since.to_string() <= *time)
-                && until.is_none_or(|until| *time <= *until.to_string())
+            is_named(&service, &event.service)
+                && is_named(&self.node, &event.node)
+                && since.is_none_or(|since| since.to_string() <= event.time)
+                && until.is_none_or(|until| event.time <= until.to_string())
         };
         let mut writes = write_events::read_or_warn(client).await.into_iter().filter(is_wanted).peekable();
 
@@ -91,7 +90,7 @@ impl PastEvents {
             while let Some(gap) = gaps.next_if(|gap| gap.from <= event.time) {
                 print_gap(gap, is_json)?;
             }
-            while let Some(write) = writes.next_if(|write| *field(write, "Time") <= *event.time.to_string()) {
+            while let Some(write) = writes.next_if(|write| write.time <= event.time.to_string()) {
                 write_events::print(&write, is_json)?;
             }
             if is_json { print_exact(json!(event)) } else { print_line(line(event)) }?;

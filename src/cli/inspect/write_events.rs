@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::json;
 
 use crate::{
     client::Client,
     failure::Outcome,
     output::{print_error, print_exact, print_line},
 };
-use lictor_client::{ClientError, Request};
+use lictor_client::{ClientError, Request, routes::Event};
 
 /// Time limit for each request. It is short, because the agent's own events are needed most during an outage.
 const SERVER_WAIT: Duration = Duration::from_secs(2);
 
 /// Returns the events, oldest first. If they cannot be read, it says so and returns none.
-pub async fn read_or_warn(client: &Client) -> Vec<Value> {
+pub async fn read_or_warn(client: &Client) -> Vec<Event> {
     read(client).await.unwrap_or_else(|error| {
         print_error(format_args!("Restores, deletions and lost locks are left out: {error}"));
         Vec::new()
@@ -23,7 +23,7 @@ pub async fn read_or_warn(client: &Client) -> Vec<Value> {
 }
 
 /// Asks the leader, which has the newest events, or else any server.
-pub async fn read(client: &Client) -> Result<Vec<Value>, ClientError> {
+pub async fn read(client: &Client) -> Result<Vec<Event>, ClientError> {
     let request = || Request::get("/v1/operator/events").deadline(SERVER_WAIT);
     match client.read(request().for_administrator()).await {
         // `admin.token` may be outdated.
@@ -36,12 +36,7 @@ pub async fn read(client: &Client) -> Result<Vec<Value>, ClientError> {
 }
 
 /// Prints an event of the servers or of the agent.
-pub fn print(event: &Value, is_json: bool) -> Outcome {
-    let [time, status, text] = ["Time", "Status", "Text"].map(|key| field(event, key));
-    if is_json { print_exact(event) } else { print_line(format!("{time}  {status:<8}  {text}")) }
-}
-
-/// Returns a text of an event. All times have the same format, so their order is that of the texts.
-pub fn field<'a>(event: &'a Value, key: &str) -> &'a str {
-    event[key].as_str().unwrap_or_default()
+pub fn print(event: &Event, is_json: bool) -> Outcome {
+    let Event { time, status, text, .. } = event;
+    if is_json { print_exact(json!(event)) } else { print_line(format!("{time}  {status:<8}  {text}")) }
 }

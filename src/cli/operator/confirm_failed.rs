@@ -2,14 +2,13 @@
 //! do not remove them without this confirmation.
 
 use clap::Args;
-use serde_json::Value;
 
 use crate::{
     client::Client,
     failure::{Failure, Outcome, ResultExt},
     output::print,
 };
-use lictor_client::Request;
+use lictor_client::{Request, routes::Confirmed};
 
 #[derive(Args)]
 pub struct ConfirmFailed {
@@ -36,9 +35,9 @@ pub async fn confirm_failed(client: Client, ConfirmFailed { list, nodes }: Confi
     let paths = if nodes.is_empty() { vec![PATH.to_string()] } else { named.collect() };
     let mut confirmed = 0;
     for path in paths {
-        let response: Value =
+        let response: Confirmed =
             client.read(Request::put(path)).await.context("Error confirming failed members")?;
-        confirmed += response["Confirmed"].as_u64().unwrap_or(0);
+        confirmed += response.confirmed;
     }
     print(format_args!("Confirmed failed members: {confirmed}"))
 }

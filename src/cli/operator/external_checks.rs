@@ -1,7 +1,6 @@
 //! `lictor operator external-checks`: the networks in which the servers check hosts without an agent.
 
 use clap::Args;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::{
@@ -10,7 +9,7 @@ use crate::{
     output::{OutputFormat, print, print_error, print_json},
 };
 use lictor_catalog::Network;
-use lictor_client::Request;
+use lictor_client::{Request, routes::ExternalNetworks};
 
 #[derive(Args)]
 pub struct ExternalChecks {
@@ -27,17 +26,11 @@ pub struct ExternalChecks {
     output: OutputFormat,
 }
 
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Policy {
-    networks: Vec<String>,
-    deregister_critical: bool,
-}
-
 const PATH: &str = "/v1/operator/external-checks";
 
 pub async fn external_checks(client: Client, flags: ExternalChecks) -> Outcome {
-    let former: Policy = client.read(Request::get(PATH)).await.context("Error reading the networks")?;
+    let former: ExternalNetworks =
+        client.read(Request::get(PATH)).await.context("Error reading the networks")?;
 
     for network in flags.remove.iter().filter(|network| !former.networks.contains(&network.to_string())) {
         print_error(format_args!("Warning: the list has no entry {network}."));

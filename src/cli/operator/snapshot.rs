@@ -12,7 +12,6 @@ use std::{
 
 use chrono::{DateTime, SecondsFormat};
 use clap::Args;
-use serde::Deserialize;
 use serde_json::json;
 
 use super::{consul_folder, restore_report};
@@ -24,7 +23,7 @@ use crate::{
     undo_hint,
 };
 use lictor_api::http::DECODERS;
-use lictor_client::Request;
+use lictor_client::{Request, routes::RestoreResult};
 use lictor_cluster::{
     COMPATIBLE_VERSION,
     restore::{Report, Scope},
@@ -78,14 +77,6 @@ pub struct Restore {
     force: bool,
     #[command(flatten)]
     file: SnapshotFile,
-}
-
-/// The response to a restore.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct Restored {
-    left_out: Vec<Omission>,
-    report: Option<Report>,
 }
 
 #[derive(Args)]
@@ -232,7 +223,8 @@ pub async fn restore(
         return print_dry_run(&client, request).await;
     }
     let response = client.ok(request).await.context("Error restoring snapshot")?;
-    let Restored { left_out, report } = serde_json::from_slice(&response.body).unwrap_or_default();
+    let RestoreResult { left_out, report } = response.read().unwrap_or_default();
+    let left_out = left_out.unwrap_or_default();
     // Consul sends no report.
     if let Some(report) = &report {
         print_error(restore_report::rule(report));
@@ -263,8 +255,8 @@ pub async fn restore(
 
 async fn print_dry_run(client: &Client, request: Request) -> Outcome {
     let response = client.ok(request).await.context("Error in the dry run")?;
-    let Restored { left_out, report } =
-        serde_json::from_slice(&response.body).context("Error in the dry run")?;
+    let RestoreResult { left_out, report } = response.read().context("Error in the dry run")?;
+    let left_out = left_out.unwrap_or_default();
     let mut sections = Vec::from_iter(report.as_ref().map(restore_report::rule));
     sections.extend(report.as_ref().map(restore_report::differences));
     sections.extend(report.as_ref().and_then(restore_report::kept_acls));

@@ -2,6 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The key that follows those of the explanation if the name is that of a container.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct OfContainer {
+    pub container: Option<ExplainedContainer>,
+}
+
 /// A container, and what became of its labels.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

@@ -1,9 +1,9 @@
 //! What an agent reports about its listeners and its certificates.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// The response of `/v1/agent/listeners`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Listeners {
     pub listeners: Vec<Listener>,
@@ -14,17 +14,17 @@ pub struct Listeners {
     pub certificates: Vec<CertificateStatus>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Listener {
     /// Name for people, such as `DNS over TLS`.
-    pub protocol: &'static str,
+    pub protocol: String,
     pub address: String,
     pub protection: Protection,
 }
 
 /// How the traffic of a listener is secured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Protection {
     None,
@@ -36,11 +36,11 @@ pub enum Protection {
     GossipKey,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct CertificateStatus {
     /// The connections that use the certificate: `HTTPS`, `gRPC` or `RPC`.
-    pub used_for: Vec<&'static str>,
+    pub used_for: Vec<String>,
     /// Whether this is the certificate of a trusted authority, and not one of this agent.
     pub is_authority: bool,
     /// File or directory. `None` if the agent gets the certificate from the servers.

@@ -4,24 +4,37 @@
 
 mod agent;
 mod containers;
+mod events;
 mod history;
+mod hosts;
 mod listeners;
+mod mesh;
 mod names;
+mod operator;
 mod overview;
 pub mod primary;
 mod time;
 mod typed_time;
 mod undo;
 
-pub use agent::WatchTest;
-pub use containers::{ContainerInstance, ContainerLabel, ExplainedContainer};
+pub use agent::{
+    AgentOverview, Flushed, Freshness, Reloaded, ScrapeLabels, ScrapeTarget, SignInCode, WatchTest,
+};
+pub use containers::{ContainerInstance, ContainerLabel, ExplainedContainer, OfContainer};
+pub use events::Event;
 pub use history::{
     CheckHistory, CheckList, EventList, Gap, HistoryEvent, InstanceHistory, InstanceList, Outage, Period,
     Position,
 };
+pub use hosts::{Host, Invitation, Revoked, Role};
 pub use listeners::{CertificateStatus, Listener, Listeners, Protection};
+pub use mesh::{ExportedRoot, ProxyList};
 pub use names::{NameOutage, ServiceUser, ServiceUsers};
-pub use overview::{Counts, FailingCheck, List, NodeSummary, Overview, ServiceSummary};
+pub use operator::{Confirmed, ExternalNetworks, RestoreResult};
+pub use overview::{
+    Counts, FailingCheck, HealthNumbers, InstanceSummary, List, Maintenance, NodeSummary, Overview,
+    ServiceInMaintenance, ServiceSummary,
+};
 pub use time::Time;
 pub use typed_time::{ParseTimeError, TypedTime};
 pub use undo::{UndoFile, UndoState};

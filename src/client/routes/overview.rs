@@ -1,15 +1,44 @@
-//! The response of `/v1/catalog/overview`, as a client reads it.
+//! The responses of `/v1/catalog/overview`.
 
 use serde::{Deserialize, Serialize};
 
+use lictor_catalog::HealthCounts;
+use lictor_consul::import::restored::Restored;
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Overview {
+pub struct Overview<N = NodeSummary> {
     pub datacenter: String,
     pub instances: usize,
+    /// With the parameter `restored`, the snapshot of Consul that was restored, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<Option<Restored>>,
+    /// With the parameters `fold` and `maintenance`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<Maintenance>,
     pub services: List<ServiceSummary>,
-    pub nodes: List<NodeSummary>,
+    /// With the parameter `fold`, where the instances come from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sources: Option<Vec<String>>,
+    pub nodes: List<N>,
     pub checks: List<FailingCheck>,
+}
+
+/// The checks that enable maintenance mode, and the services that they affect.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Maintenance {
+    pub checks: List<FailingCheck>,
+    pub services: Vec<ServiceInMaintenance>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ServiceInMaintenance {
+    pub name: String,
+    #[serde(flatten)]
+    pub numbers: HealthNumbers,
+    pub sidecars: HealthNumbers,
 }
 
 /// The first items of a list, and the size of the whole list. Failing items come first.
@@ -27,16 +56,38 @@ pub struct List<T> {
 pub struct ServiceSummary {
     pub name: String,
     pub tags: Vec<String>,
+    #[serde(flatten)]
+    pub numbers: HealthNumbers,
+    /// The sidecars, if the request had the parameter `fold`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sidecars: Option<HealthNumbers>,
+    /// The service names of these sidecars, if one of them fails.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sidecar_names: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sources: Option<Vec<String>>,
+}
+
+/// The keys of `/v1/catalog/overview/service` and `/v1/catalog/overview/node` that sum up the instances.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct InstanceSummary {
+    pub health: HealthNumbers,
+    /// The roles of a service that have no holder, or several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub role_faults: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct HealthNumbers {
     pub instances: usize,
     pub passing: usize,
     pub warning: usize,
     pub critical: usize,
-    /// The sidecars, if the request had the parameter `fold`.
-    #[serde(default, skip_serializing)]
-    pub sidecars: Counts,
-    /// The service names of these sidecars, if one of them fails.
-    #[serde(default, skip_serializing)]
-    pub sidecar_names: Vec<String>,
+    /// The critical instances that are in maintenance mode.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub maintenance: usize,
 }
 
 /// Numbers of instances. Those that are neither passing nor critical have a warning.
@@ -69,4 +120,21 @@ pub struct FailingCheck {
     pub service_name: String,
     #[serde(rename = "ServiceID")]
     pub service_id: String,
+}
+
+impl HealthNumbers {
+    pub fn new(counts: HealthCounts, maintenance: usize) -> HealthNumbers {
+        let HealthCounts { passing, warning, critical, .. } = counts;
+        HealthNumbers { instances: counts.total(), passing, warning, critical, maintenance }
+    }
+}
+
+impl From<HealthNumbers> for Counts {
+    fn from(HealthNumbers { instances, passing, critical, .. }: HealthNumbers) -> Counts {
+        Counts { instances, passing, critical }
+    }
+}
+
+fn is_zero(number: &usize) -> bool {
+    *number == 0
 }

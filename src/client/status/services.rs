@@ -43,8 +43,8 @@ pub enum Condition {
 
 impl ServiceHealth {
     pub(super) fn new(service: &ServiceSummary, history: &[CheckHistory]) -> ServiceHealth {
-        let ServiceSummary { instances, passing, critical, sidecars, .. } = *service;
-        let counts = Counts { instances, passing, critical };
+        let counts = Counts::from(service.numbers);
+        let sidecars = Counts::from(service.sidecars.unwrap_or_default());
         let condition = Condition::of(counts).min(Condition::of(sidecars));
         let names = if Condition::of(counts) == condition {
             slice::from_ref(&service.name)

@@ -7,7 +7,7 @@ use super::{
     OverallStatus::{Failing, Healthy, Unknown},
     Problem, Status,
 };
-use crate::routes::{CheckHistory, Counts, FailingCheck, ServiceSummary, Time};
+use crate::routes::{CheckHistory, FailingCheck, HealthNumbers, ServiceSummary, Time};
 use lictor_catalog::Level;
 use lictor_cluster::problems::{Code, Severity};
 
@@ -96,9 +96,12 @@ fn number_of_voters_is_recognized_by_its_code() {
 fn service_is_down_since_its_last_instance_failed_and_degraded_since_the_first() {
     let service = |name: &str, passing, critical| ServiceSummary {
         name: name.into(),
-        instances: passing + critical,
-        passing,
-        critical,
+        numbers: HealthNumbers {
+            instances: passing + critical,
+            passing,
+            critical,
+            ..HealthNumbers::default()
+        },
         ..ServiceSummary::default()
     };
     let check = |(service, node, time): (&str, &str, i64)| CheckHistory {
@@ -109,7 +112,7 @@ fn service_is_down_since_its_last_instance_failed_and_degraded_since_the_first()
         ..CheckHistory::default()
     };
     let status = judge(|facts| {
-        let sidecars = Counts { instances: 1, passing: 0, critical: 1 };
+        let sidecars = Some(HealthNumbers { instances: 1, critical: 1, ..HealthNumbers::default() });
         let api = ServiceSummary { sidecars, sidecar_names: vec!["proxy".into()], ..service("api", 1, 0) };
         facts.folded.items = vec![service("web", 4, 2), service("db", 0, 2), api];
         let failures = [

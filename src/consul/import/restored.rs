@@ -6,13 +6,13 @@
 
 use std::{borrow::Cow, collections::BTreeSet};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::rows::{Check, MARKER, Node, Service};
 use lictor_catalog::{RESTORED_SERF_HEALTH, check_meta};
 
 /// The snapshot of Consul that lictor has restored.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Restored {
     pub datacenter: String,
@@ -22,7 +22,7 @@ pub struct Restored {
     pub sessions: Vec<Session>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Session {
     pub node: String,

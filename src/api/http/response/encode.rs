@@ -8,7 +8,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use crate::http::agent::Member;
 use lictor_catalog::{
     Check, Coordinate, Entry, Instance, Locality, Map, Node, Service, ServiceAddress, Session, Text,
-    VIRTUAL_TAG, Weights,
+    VIRTUAL_TAG, Weights, config_entry::to_json,
 };
 use lictor_cluster::Contact;
 
@@ -86,6 +86,16 @@ impl Json {
     pub fn float(&mut self, number: f64) {
         self.comma();
         write!(self.bytes, "{number}").expect("writing to a `Vec` cannot fail");
+    }
+
+    pub fn serialized(&mut self, value: &impl serde::Serialize) {
+        self.raw(&to_json(value));
+    }
+
+    /// Writes the keys and values of a struct into the current object. It must have at least one.
+    pub fn members(&mut self, value: &impl serde::Serialize) {
+        let object = to_json(value);
+        self.raw(&object[1..object.len() - 1]);
     }
 
     /// Writes text that is already JSON.

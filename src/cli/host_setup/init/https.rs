@@ -1,7 +1,5 @@
 //! `lictor init -https`: opens the port for HTTPS on a host that is set up.
 
-use serde_json::Value;
-
 use super::{
     layout::{HTTPS, Layout},
     permissions::set_mode,
@@ -9,7 +7,10 @@ use super::{
     unit,
 };
 use crate::{client::Client, output::report};
-use lictor_client::Request;
+use lictor_client::{
+    Request,
+    routes::{CertificateStatus, Listeners},
+};
 use lictor_io::atomic_file;
 
 /// Adds the file with the setting, and restarts the unit. Returns `false` if the host had the setting.
@@ -56,12 +57,14 @@ pub async fn take_back(layout: &Layout, has_unit: bool, error: String) -> String
 
 /// Checks that the agent has its certificate, if it serves HTTPS.
 pub async fn check_certificate(client: &Client) -> Result<(), String> {
-    let listeners: Value = client.read(Request::get("/v1/agent/listeners")).await.unwrap_or_default();
-    let mut certificates = listeners["Certificates"].as_array().into_iter().flatten();
-    match certificates
-        .any(|it| it["UsedFor"][0] == "HTTPS" && it["File"].is_null() && it["Expires"].is_null())
-    {
-        true => Err("it has no certificate for HTTPS yet".into()),
-        false => Ok(()),
+    let listeners: Listeners = client.read(Request::get("/v1/agent/listeners")).await.unwrap_or_default();
+    let is_awaited = |certificate: &CertificateStatus| {
+        let is_for_https = certificate.used_for.first().is_some_and(|used_for| used_for == "HTTPS");
+        is_for_https && certificate.file.is_none() && certificate.expires.is_none()
+    };
+    if listeners.certificates.iter().any(is_awaited) {
+        Err("it has no certificate for HTTPS yet".into())
+    } else {
+        Ok(())
     }
 }

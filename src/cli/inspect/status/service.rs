@@ -2,14 +2,14 @@
 
 use std::{fmt, time::Duration};
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::read::{ReadError, read};
 use crate::{client::Client, failure::Failure, flags::duration_text, output::print_error};
 use lictor_client::{
     Request,
-    routes::{Counts, List},
+    routes::{HealthNumbers, InstanceSummary, List},
     status::{Condition, OverallStatus, ServiceHealth},
 };
 use lictor_io::{pace::STEADY, telemetry::escape_controls};
@@ -22,15 +22,6 @@ pub struct Report {
     pub verdict: OverallStatus,
     /// Sentences that say why the service is not known to be healthy.
     reasons: Vec<String>,
-}
-
-/// The response of `/v1/catalog/overview/service`.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Instances {
-    health: Counts,
-    #[serde(default)]
-    role_faults: Vec<String>,
 }
 
 /// Judges a service until it is healthy or the time is over. Returns the result of the last complete attempt.
@@ -71,15 +62,17 @@ async fn read_verdict(client: &Client, name: &str) -> Result<(OverallStatus, Vec
     let request = || {
         Request::get(format!("/v1/catalog/overview/service/{name}")).with("consistent", "").with("limit", "0")
     };
-    let Instances { health, role_faults: mut reasons } = client.read(request()).await?;
-    let sidecars: Instances = client.read(request().with("sidecars", "")).await?;
+    let InstanceSummary { health, role_faults: mut reasons } = client.read(request()).await?;
+    let sidecars: InstanceSummary = client.read(request().with("sidecars", "")).await?;
     if health.instances == 0 {
         reasons.push("it has no instance that the token may read".into());
         if let (OverallStatus::Failing, known) = verdict_in_list(&read(client).await?.service_health, name) {
             reasons.extend(known);
         }
     }
-    for (what, Counts { instances, passing, .. }) in [("instances", health), ("sidecars", sidecars.health)] {
+    for (what, HealthNumbers { instances, passing, .. }) in
+        [("instances", health), ("sidecars", sidecars.health)]
+    {
         if passing < instances {
             reasons.push(format!(
                 "{passing} of {instances} {what} pass; `lictor status` lists the failing checks"

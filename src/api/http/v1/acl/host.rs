@@ -11,13 +11,16 @@ use super::{
 use crate::http::{
     forwarding::datacenter::not_copied,
     request::Call,
-    response::{HttpError, Json, Outcome, Reply},
+    response::{HttpError, Outcome, Reply},
 };
 use lictor_admission::decide::{
     remove::{end_host, end_hosts, end_invitations, last_removed},
     services::{ChangeError, HostBody},
 };
 use lictor_catalog::{HostIdentity, HostWrite, fold_key};
+use lictor_client::routes::{Host, Revoked, Role};
+
+const SECOND_NANOS: u64 = 1_000_000_000;
 
 /// Lists the hosts of this datacenter, with what gossip knows of them.
 pub async fn list(call: Call) -> Outcome {
@@ -25,33 +28,30 @@ pub async fn list(call: Call) -> Outcome {
     let server = call.api.cluster.require_server()?;
     let (catalog, members) =
         (call.api.cluster.read_source().catalog(), call.api.cluster.members().borrow().clone());
-    let fields = |json: &mut Json, host: &HostIdentity| {
+    let describe = |host: &HostIdentity| {
         let member = members.get(&fold_key(&host.node));
-        json.key("Node").text(&host.node);
-        json.key("Datacenter").text(&host.datacenter);
-        json.key("Role").text(role(host));
-        json.key("Ephemeral").flag(host.is_ephemeral);
-        json.key("Services").texts(&host.services);
-        let stored = host.agent.as_ref().map_or("", |agent| &agent.version);
-        json.key("Version").text(member.map_or(stored, |member| member.tag_or_empty("lictor")));
-        json.key("Status").text(&member.map_or_else(|| "unknown".into(), |member| member.status.to_string()));
-        let secs = |nanos: u64| nanos / 1_000_000_000;
-        for (key, secs) in [
-            ("LastContact", server.last_contact(&host.node).map(secs)),
-            ("Expires", host.agent.as_ref().and_then(|agent| u64::try_from(agent.expires_secs).ok())),
-            ("KeySince", host.agent.as_ref().map(|agent| secs(agent.key_since))),
-        ] {
-            match secs.filter(|secs| *secs > 0) {
-                Some(secs) => json.key(key).text(&encode::time(secs.saturating_mul(1_000_000_000))),
-                None => json.key(key).null(),
-            }
+        let agent = host.agent.as_ref();
+        let stored_version = agent.map_or("", |agent| &agent.version);
+        let expires_secs = agent.and_then(|agent| u64::try_from(agent.expires_secs).ok());
+        Host {
+            node: host.node.to_string(),
+            datacenter: host.datacenter.to_string(),
+            role: Role::of_host(host),
+            ephemeral: host.is_ephemeral,
+            services: host.services.iter().map(ToString::to_string).collect(),
+            version: member.map_or(stored_version, |member| member.tag_or_empty("lictor")).into(),
+            status: member.map_or_else(|| "unknown".into(), |member| member.status.to_string()),
+            last_contact: server.last_contact(&host.node).and_then(whole_seconds),
+            expires: expires_secs.and_then(|secs| whole_seconds(secs.saturating_mul(SECOND_NANOS))),
+            key_since: agent.and_then(|agent| whole_seconds(agent.key_since)),
         }
     };
-    Ok(Reply::json(|json| {
-        json.list(|json| {
-            catalog.hosts(call.api.datacenter()).for_each(|(_, host)| json.object(|json| fields(json, host)))
-        })
-    }))
+    Reply::serialized(&Vec::from_iter(catalog.hosts(call.api.datacenter()).map(|(_, host)| describe(host))))
+}
+
+/// Formats a time in nanoseconds since 1970 without the fraction of its second. `None` if it is not set.
+fn whole_seconds(nanos: u64) -> Option<String> {
+    (nanos >= SECOND_NANOS).then(|| encode::time(nanos - nanos % SECOND_NANOS))
 }
 
 pub async fn handle(call: Call) -> Outcome {
@@ -91,14 +91,10 @@ async fn remove(call: &Call, datacenter: &str, node: &str) -> Outcome {
     // An earlier request whose response was lost may have removed the host.
     let current = catalog.host_tokens(datacenter, node).find_map(|token| token.host.as_deref());
     let former = || last_removed(&catalog, datacenter, node).filter(|_| call.query.has("repeated"));
-    Ok(match current.or_else(former) {
-        Some(host) if call.query.has("role") => Reply::json(|json| json.text(role(host))),
-        host => Reply::flag(host.is_some()),
+    Reply::serialized(&match current.or_else(former) {
+        Some(host) if call.query.has("role") => Revoked::Role(Role::of_host(host)),
+        host => Revoked::WasInvited(host.is_some()),
     })
-}
-
-fn role(host: &HostIdentity) -> &'static str {
-    if host.is_server { "server" } else { "client" }
 }
 
 async fn end(call: &Call, write: HostWrite, is_forced: bool) -> Result<(), HttpError> {

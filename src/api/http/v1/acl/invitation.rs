@@ -12,7 +12,7 @@ use crate::http::{
     agent::MemberStatus,
     forwarding::hosts::{is_primary_unreachable, owner},
     request::Call,
-    response::{HttpError, Json, Outcome, Reply},
+    response::{HttpError, Outcome, Reply},
 };
 use lictor_admission::{
     InvitationLine,
@@ -23,9 +23,10 @@ use lictor_admission::{
     },
 };
 use lictor_catalog::{
-    Catalog, Command, HostRole, HostWrite, Invitation, Secret,
+    Catalog, Command, HostWrite, Invitation, Secret,
     acl::{Operation, Resource},
 };
+use lictor_client::routes;
 use lictor_cluster::requests::own_request::OwnRequest;
 use lictor_io::{random, task::spawn_blocking};
 use lictor_rpc::AgentTls;
@@ -88,25 +89,18 @@ pub async fn create(call: Call) -> Outcome {
     .await?;
     settle(&call, datacenter).await;
     let line = InvitationLine { secret, digest, server_name, servers, dns_name };
-    Ok(Reply::json(|json| {
-        json.object(|json| {
-            fields(json, &invitation);
-            json.key("Invitation").text(&line.reveal());
-        });
-    }))
+    Reply::serialized(&routes::Invitation { invitation: line.reveal(), ..describe(&invitation) })
 }
 
 pub async fn list(call: Call) -> Outcome {
     let catalog = catalog_for_hosts(&call)?;
     let primary = call.api.cluster.token_resolver().primary_datacenter();
     let open = invite::open_invitations(&catalog, now());
-    let listed = |json: &mut Json, invitation: &Invitation| {
-        fields(json, invitation);
-        if invite::has_lost_servers(&catalog, invitation, &primary) {
-            json.key("ServersRemoved").flag(true);
-        }
-    };
-    Ok(Reply::json(|json| json.list(|json| open.iter().for_each(|it| json.object(|json| listed(json, it))))))
+    let listed = open.iter().map(|invitation| routes::Invitation {
+        servers_removed: invite::has_lost_servers(&catalog, invitation, &primary),
+        ..describe(invitation)
+    });
+    Reply::serialized(&Vec::from_iter(listed))
 }
 
 pub async fn revoke(call: Call) -> Outcome {
@@ -154,18 +148,17 @@ fn server_certificate(tls: Option<&AgentTls>) -> ServerCertificate {
     }
 }
 
-fn fields(json: &mut Json, invitation: &Invitation) {
-    json.key("ID").text(&invitation.id.to_string());
-    json.key("Role").text(match invitation.role {
-        HostRole::Client => "client",
-        HostRole::Server => "server",
-        HostRole::Datacenter => "datacenter",
-    });
-    json.key("Datacenter").text(&invitation.datacenter);
-    json.key("Ephemeral").flag(invitation.is_ephemeral);
-    json.key("Uses").number(u64::from(invitation.uses_left));
-    json.key("ExpirationTime").text(&encode::time(invitation.expires_at / 1_000_000_000 * 1_000_000_000));
-    json.key("Services").list(|json| invitation.services.iter().for_each(|name| json.text(name)));
+fn describe(invitation: &Invitation) -> routes::Invitation {
+    routes::Invitation {
+        id: invitation.id.to_string(),
+        role: invitation.role.into(),
+        datacenter: invitation.datacenter.to_string(),
+        ephemeral: invitation.is_ephemeral,
+        uses: invitation.uses_left,
+        expiration_time: encode::time(invitation.expires_at / 1_000_000_000 * 1_000_000_000),
+        services: invitation.services.iter().map(ToString::to_string).collect(),
+        ..routes::Invitation::default()
+    }
 }
 
 /// Returns the catalog if this datacenter may execute a request about hosts or invitations.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use crate::http::{
     agent::AgentEvent,
     request::{Call, blocking_query::jitter},
-    response::{Json, Outcome, Reply},
+    response::{Outcome, Reply},
     routing::{Enterprise, Requirement::ReadOwn, Route},
 };
 use lictor_catalog::acl::Resource;
+use lictor_client::routes::Event;
 
 pub const ROUTES: &[Route] =
     &[Route::get("/v1/agent/events", ReadOwn(Resource::Agent), |call| Box::pin(list(call)))
@@ -34,8 +35,8 @@ async fn list(mut call: Call) -> Outcome {
             () = call.api.stop.cancelled() => break (events, index),
         }
     };
-    let write_all = |json: &mut Json| json.list(|json| events.iter().for_each(|event| write(json, event)));
-    Ok(Reply::json(write_all).with_number("x-consul-index", index))
+    Ok(Reply::serialized(&Vec::from_iter(events.iter().map(|event| describe(event))))?
+        .with_number("x-consul-index", index))
 }
 
 fn is_visible(call: &Call, event: &Arc<AgentEvent>) -> bool {
@@ -43,14 +44,15 @@ fn is_visible(call: &Call, event: &Arc<AgentEvent>) -> bool {
         && (event.service.is_empty() || call.may_list(Resource::Service, &*event.service))
 }
 
-fn write(json: &mut Json, event: &AgentEvent) {
-    json.object(|json| {
-        json.key("Index").number(event.index);
-        json.key("Time").text(&event.time);
-        json.key("Kind").text(event.kind);
-        json.key("Status").text(event.status);
-        json.key("Service").text(&event.service);
-        json.key("Node").text(&event.node);
-        json.key("Text").text(&event.text);
-    });
+fn describe(event: &AgentEvent) -> Event {
+    Event {
+        index: event.index,
+        time: event.time.clone(),
+        kind: event.kind.into(),
+        status: event.status.into(),
+        service: event.service.to_string(),
+        node: event.node.to_string(),
+        text: event.text.clone(),
+        ..Event::default()
+    }
 }

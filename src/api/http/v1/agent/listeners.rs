@@ -2,7 +2,7 @@
 
 use crate::http::{
     request::Call,
-    response::{HttpError, Outcome, Reply},
+    response::{Outcome, Reply},
     routing::{Enterprise, Requirement::ReadOwn, Route},
 };
 use lictor_catalog::acl::Resource;
@@ -12,7 +12,5 @@ pub const ROUTES: &[Route] =
         .rejects(Enterprise::None)];
 
 async fn listeners(call: Call) -> Outcome {
-    let listeners = call.api.agent.listeners().await;
-    let text = serde_json::to_string(&listeners).map_err(|error| HttpError::failed(error.to_string()))?;
-    Ok(Reply::json(|json| json.raw(&text)))
+    Reply::serialized(&call.api.agent.listeners().await)
 }

@@ -29,6 +29,7 @@ use lictor_catalog::{
     acl::{Operation, Resource},
     syntax::{decode::keys, parse_flag},
 };
+use lictor_client::routes::Reloaded;
 use lictor_cluster::{COMPATIBLE_VERSION, Identity, Repeat};
 use lictor_local::Change;
 
@@ -66,7 +67,7 @@ async fn reload(call: Call) -> Outcome {
     call.api.agent.reload(call.cause()).await.map_err(HttpError::failed)?;
     let warnings = call.api.agent.reload_warnings();
     match changed {
-        Some(files) => Reply::serialized(&serde_json::json!({"ChangedFiles": files, "Warnings": warnings})),
+        Some(changed_files) => Reply::serialized(&Reloaded { changed_files, warnings }),
         None if call.query.has("warnings") => Reply::serialized(&warnings),
         None => Ok(Reply::empty()),
     }

@@ -10,6 +10,7 @@ use crate::http::{
     routing::{Enterprise, Requirement::ReadOwn, Route},
 };
 use lictor_catalog::acl::Resource;
+use lictor_client::routes::{Role, ScrapeLabels, ScrapeTarget};
 
 // Prometheus keeps its targets after an error, but drops them after an empty list. So a token without rights gets an error.
 pub const ROUTES: &[Route] =
@@ -19,22 +20,13 @@ pub const ROUTES: &[Route] =
 async fn targets(call: Call) -> Outcome {
     let members = call.api.agent.members(false).unwrap_or_default();
     let visible = members.iter().filter(|member| call.may_list(Resource::Node, &*member.name));
-    Ok(Reply::json(|json| {
-        json.list(|json| {
-            for member in visible {
-                let Some(address) = https_address(member) else { continue };
-                let role = if tag(member, "role") == Some("consul") { "server" } else { "client" };
-                json.object(|json| {
-                    json.key("targets").list(|json| json.text(&address.to_string()));
-                    json.key("labels").object(|json| {
-                        json.key("node").text(&member.name);
-                        json.key("datacenter").text(call.api.datacenter());
-                        json.key("role").text(role);
-                    });
-                });
-            }
-        });
-    }))
+    let target = |member: &Member| {
+        let role = if tag(member, "role") == Some("consul") { Role::Server } else { Role::Client };
+        let datacenter = call.api.datacenter().to_string();
+        let labels = ScrapeLabels { node: member.name.to_string(), datacenter, role };
+        Some(ScrapeTarget { targets: [https_address(member)?], labels })
+    };
+    Reply::serialized(&Vec::from_iter(visible.filter_map(target)))
 }
 
 /// Returns where a member serves HTTPS. A member that has left has no address. A failed one keeps it, so that Prometheus

@@ -17,6 +17,7 @@ use crate::http::{
     sign_in_codes::{LIFETIME_MAX, SignIn},
 };
 use lictor_catalog::{Secret, acl::Resource, syntax::decode::keys};
+use lictor_client::routes::SignInCode;
 use lictor_cluster::{Repeat, TokenScope};
 use lictor_io::{clock, mutex::lock, random};
 
@@ -61,13 +62,9 @@ async fn create(call: Call) -> Outcome {
     if !lock(&call.api.sign_in_codes).add(code, sign_in, now) {
         return Err(HttpError::new(StatusCode::TOO_MANY_REQUESTS, TOO_MANY));
     }
-    Ok(secret_reply(Reply::json(|json| {
-        json.object(|json| {
-            json.key("Code").text(&code.simple().to_string());
-            json.key("AccessorID").text(&token.accessor.to_string());
-            json.key("ValidSeconds").number(lifetime.as_secs());
-        });
-    })))
+    let code = code.simple().to_string();
+    let accessor = token.accessor.to_string();
+    Reply::serialized(&SignInCode { code, accessor, valid_seconds: lifetime.as_secs() }).map(secret_reply)
 }
 
 async fn redeem(call: Call) -> Outcome {

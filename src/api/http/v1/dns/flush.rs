@@ -2,10 +2,11 @@
 
 use crate::http::{
     request::Call,
-    response::{HttpError, Json, Outcome, Reply},
+    response::{HttpError, Outcome, Reply},
     routing::{Enterprise, Requirement::WriteOwn, Route},
 };
 use lictor_catalog::acl::Resource;
+use lictor_client::routes::Flushed;
 use lictor_cluster::Repeat;
 use lictor_dns::parse_origin;
 
@@ -20,6 +21,5 @@ async fn flush(call: Call) -> Outcome {
     let invalid =
         || HttpError::bad(format!("name: found {text:?}; expected a DNS name such as www.example.com"));
     let name = parse_origin(text).filter(|_| !text.contains(['*', '/', ':', ' '])).ok_or_else(invalid)?;
-    let removed = call.api.dns.flush(&name) as u64;
-    Ok(Reply::json(|json: &mut Json| json.object(|json| json.key("Removed").number(removed))))
+    Reply::serialized(&Flushed { removed: call.api.dns.flush(&name) })
 }

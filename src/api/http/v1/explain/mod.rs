@@ -15,7 +15,6 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use hyper::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::{Instant, timeout};
 use tokio_stream::StreamExt;
@@ -23,7 +22,7 @@ use tokio_stream::StreamExt;
 use self::note::NoteKind;
 use crate::http::{
     request::Call,
-    response::{Body, HttpError, Outcome, Reply},
+    response::{HttpError, Outcome, Reply},
     routing::{AnsweredBy, FILTERED, Requirement::Objects, Route},
 };
 use lictor_catalog::{
@@ -31,7 +30,7 @@ use lictor_catalog::{
     acl::{Operation, Resource},
     fold, msgpack,
 };
-use lictor_client::routes::ExplainedContainer;
+use lictor_client::routes::{ExplainedContainer, OfContainer};
 use lictor_cluster::problems;
 use lictor_dns::{
     ConditionStatus, ExplainedCheck, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation,
@@ -130,18 +129,16 @@ fn is_passed_on(note: &str) -> bool {
 
 /// Returns an explanation, with the further key `Container` if the name is that of a container.
 fn reply(explanation: &Explanation, container: Option<ExplainedContainer>) -> Outcome {
-    let json = match container {
-        None => serde_json::to_vec(explanation),
-        Some(container) => serde_json::to_value(explanation).and_then(|mut value| {
-            // Servers send their problems only as notes.
-            let name_has_problem =
-                explanation.notes.iter().any(|note| NoteKind::of(note) == NoteKind::Problem);
-            value["Container"] = serde_json::to_value(ExplainedContainer { name_has_problem, ..container })?;
-            serde_json::to_vec(&value)
-        }),
-    };
-    let json = json.map_err(|error| HttpError::failed(error.to_string()))?;
-    Ok(Reply::new(StatusCode::OK, Body::Json(json)))
+    let Some(container) = container else { return Reply::serialized(explanation) };
+    // Servers send their problems only as notes.
+    let name_has_problem = explanation.notes.iter().any(|note| NoteKind::of(note) == NoteKind::Problem);
+    let container = Some(ExplainedContainer { name_has_problem, ..container });
+    Ok(Reply::json(|json| {
+        json.object(|json| {
+            json.members(explanation);
+            json.members(&OfContainer { container });
+        })
+    }))
 }
 
 /// Returns the query of the parameters. If the name had no dot, also returns the name to which it was completed.

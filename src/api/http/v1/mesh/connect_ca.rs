@@ -20,6 +20,7 @@ use lictor_catalog::{
         parse_flag,
     },
 };
+use lictor_client::routes::ExportedRoot;
 use lictor_cluster::Repeat;
 use lictor_rpc::Failure;
 
@@ -169,12 +170,9 @@ async fn export(call: Call) -> Outcome {
     let accessor = call.authorization.as_ref().map(|it| it.token().accessor.to_string()).unwrap_or_default();
     let client = call.caller.address.map(|address| address.to_string()).unwrap_or_default();
     tracing::warn!(accessor, client, root = %root.id, "exported the private key of the root of the service mesh");
-    let reply = Reply::json(|json| {
-        json.object(|json| {
-            json.key("RootCert").text(&root.root_cert);
-            json.key("PrivateKey").text(&state.key.0);
-        });
-    });
+    let exported =
+        ExportedRoot { root_cert: root.root_cert.to_string(), private_key: state.key.0.to_string() };
+    let reply = Reply::serialized(&exported)?;
     Ok(reply.with_static("cache-control", "no-store"))
 }
 

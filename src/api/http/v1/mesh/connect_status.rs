@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use serde_json::json;
 use tokio::time::timeout;
 
 use crate::http::{
@@ -13,6 +12,7 @@ use crate::http::{
     routing::{AnsweredBy, FILTERED, Requirement::Objects, Route},
 };
 use lictor_catalog::{Access, fold};
+use lictor_client::routes::ProxyList;
 use lictor_cluster::requests::own_request::OwnRequest;
 use lictor_mesh::{
     Subject, Wait,
@@ -59,7 +59,7 @@ async fn proxies(call: Call) -> Outcome {
         }
     }
     ProxyStatus::merge(&mut proxies);
-    let reply = Reply::serialized(&json!({"Proxies": proxies, "Errors": errors}))?;
+    let reply = Reply::serialized(&ProxyList { proxies, errors })?;
     // If this agent has left out a proxy, the response gets the header anyway.
     let has_header = call.authorization.as_ref().is_some_and(|authorization| authorization.is_filtered());
     Ok(if is_filtered && !has_header { reply.with_static(FILTERED, "true") } else { reply })

@@ -6,11 +6,12 @@ use crate::http::{
     request::Call,
     response::{Json, Outcome, Reply},
     routing::{Requirement::ReadNamed, Route},
-    v1::overview::{planned, write_counts},
+    v1::overview::planned,
 };
 use lictor_catalog::{
     Access, Branch, BranchKind, Neighbour, Topology, View, acl::Resource, config_entry::WILDCARD, fold,
 };
+use lictor_client::routes::HealthNumbers;
 use lictor_mesh::allows_by_default;
 
 pub const ROUTES: &[Route] =
@@ -107,17 +108,13 @@ fn list(
                     json.key("Datacenter").text(&neighbour.datacenter);
                     json.key("Configured").flag(neighbour.is_configured);
                     match topology.health(neighbour) {
-                        Some(counts) => json.key("Health").object(|json| {
-                            write_counts(json, counts);
+                        Some(counts) => {
                             let key = fold(&neighbour.name);
                             let instances = view.instances(Access::Direct, &key);
-                            planned::write_count(
-                                json,
-                                instances
-                                    .filter(|instance| planned::is_in_maintenance(view, instance))
-                                    .count(),
-                            );
-                        }),
+                            let planned =
+                                instances.filter(|instance| planned::is_in_maintenance(view, instance));
+                            json.key("Health").serialized(&HealthNumbers::new(counts, planned.count()));
+                        }
                         None => json.key("Health").null(),
                     }
                     add(json, neighbour);

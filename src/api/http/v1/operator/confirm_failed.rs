@@ -11,6 +11,7 @@ use crate::http::{
     },
 };
 use lictor_catalog::acl::Resource;
+use lictor_client::routes::Confirmed;
 use lictor_cluster::Repeat;
 
 #[rustfmt::skip]
@@ -31,10 +32,5 @@ async fn all(call: Call) -> Outcome {
 
 async fn confirm(call: Call) -> Outcome {
     let node = Some(&*call.rest).filter(|node| !node.is_empty());
-    let confirmed = call.api.agent.confirm_failed(node);
-    Ok(Reply::json(|json| {
-        json.object(|json| {
-            json.key("Confirmed").number(confirmed as u64);
-        });
-    }))
+    Reply::serialized(&Confirmed { confirmed: call.api.agent.confirm_failed(node) })
 }

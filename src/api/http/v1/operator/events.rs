@@ -2,11 +2,11 @@
 
 use crate::http::{
     request::Call,
-    response::{Json, Outcome, Reply},
+    response::{Outcome, Reply},
     routing::{Enterprise, Requirement::Objects, Route},
 };
 use lictor_catalog::acl::Resource;
-use lictor_client::routes::Time;
+use lictor_client::routes::{Event, Time};
 use lictor_rpc::{Actor, WriteEvent};
 
 pub const ROUTES: &[Route] =
@@ -16,7 +16,7 @@ async fn list(call: Call) -> Outcome {
     call.consistency()?;
     let mut events = call.api.cluster.require_server()?.write_events().all();
     events.retain(|event| is_visible(&call, event));
-    Ok(Reply::json(|json| json.list(|json| events.iter().for_each(|event| write(json, &call, event)))))
+    Reply::serialized(&Vec::from_iter(events.iter().map(|event| describe(&call, event))))
 }
 
 fn is_visible(call: &Call, event: &WriteEvent) -> bool {
@@ -28,8 +28,8 @@ fn is_visible(call: &Call, event: &WriteEvent) -> bool {
     has_rights
 }
 
-/// Writes an event with the keys of `/v1/agent/events`, and with the parts of its actor that the caller may read.
-fn write(json: &mut Json, call: &Call, event: &WriteEvent) {
+/// Returns an event with the parts of its actor that the caller may read.
+fn describe(call: &Call, event: &WriteEvent) -> Event {
     let Actor { accessor, host } = &event.actor;
     let accessor = accessor.filter(|_| call.may_list(Resource::Acl, "")).map(|accessor| accessor.to_string());
     let host = Some(&**host).filter(|host| !host.is_empty() && call.may_list(Resource::Node, *host));
@@ -39,16 +39,15 @@ fn write(json: &mut Json, call: &Call, event: &WriteEvent) {
         (None, Some(host)) => format!(" (via {host})"),
         (None, None) => String::new(),
     };
-    json.object(|json| {
-        json.key("ID").text(&format!("{:016x}", event.id));
-        json.key("Index").number(0u64);
-        json.key("Time").text(&Time(event.unix_millis).to_string());
-        json.key("Kind").text(&event.kind);
-        json.key("Status").text("");
-        json.key("Service").text(&event.service);
-        json.key("Node").text(&event.node);
-        json.key("Text").text(&format!("{}{origin}", event.text));
-        json.key("Accessor").text(accessor.as_deref().unwrap_or_default());
-        json.key("Via").text(host.unwrap_or_default());
-    });
+    Event {
+        id: format!("{:016x}", event.id),
+        time: Time(event.unix_millis).to_string(),
+        kind: event.kind.to_string(),
+        service: event.service.to_string(),
+        node: event.node.to_string(),
+        text: format!("{}{origin}", event.text),
+        accessor: Some(accessor.unwrap_or_default()),
+        via: Some(host.unwrap_or_default().into()),
+        ..Event::default()
+    }
 }

@@ -6,6 +6,7 @@ use crate::http::{
 };
 use lictor_catalog::{AnyRecord, Command, ExternalPolicy, Network, Text, syntax::decode::keys};
 use lictor_check::is_sensitive;
+use lictor_client::routes::ExternalNetworks;
 
 keys! {
     struct Policy { networks: Vec<Text>, deregister_critical: bool }
@@ -29,13 +30,10 @@ pub(super) async fn handle(call: Call) -> Outcome {
 
 fn read(call: &Call) -> Outcome {
     let policy = call.current_catalog()?.unfiltered().external_policy();
-    Ok(Reply::json(|json| {
-        json.object(|json| {
-            json.key("Networks")
-                .list(|json| policy.networks.iter().for_each(|network| json.text(&network.to_string())));
-            json.key("DeregisterCritical").flag(policy.removes_critical);
-        });
-    }))
+    Reply::serialized(&ExternalNetworks {
+        networks: policy.networks.iter().map(Network::to_string).collect(),
+        deregister_critical: policy.removes_critical,
+    })
 }
 
 async fn write(call: &Call) -> Outcome {

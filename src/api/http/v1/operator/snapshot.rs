@@ -11,7 +11,8 @@ use crate::http::{
     routing::{BodyRule, Enterprise, Requirement::Write, Route},
     v1::{decoders::DECODERS, undo},
 };
-use lictor_catalog::{Subscribe, acl::Resource, config_entry::to_json};
+use lictor_catalog::{Subscribe, acl::Resource};
+use lictor_client::routes::RestoreResult;
 use lictor_cluster::{
     Repeat,
     restore::{Order, Report},
@@ -137,18 +138,9 @@ fn log_omissions(omissions: &[Omission]) {
 }
 
 /// Returns the response to a restore. As in Consul, it has no body if there is nothing to say.
-fn respond(omissions: Option<Vec<Omission>>, report: Option<Report>) -> Reply {
-    if omissions.is_none() && report.is_none() {
+fn respond(left_out: Option<Vec<Omission>>, report: Option<Report>) -> Reply {
+    if left_out.is_none() && report.is_none() {
         return Reply::empty();
     }
-    Reply::json(|json| {
-        json.object(|json| {
-            if let Some(omissions) = &omissions {
-                json.key("LeftOut").raw(&to_json(omissions));
-            }
-            if let Some(report) = &report {
-                json.key("Report").raw(&to_json(report));
-            }
-        })
-    })
+    Reply::json(|json| json.serialized(&RestoreResult { left_out, report }))
 }

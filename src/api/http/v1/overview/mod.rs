@@ -3,6 +3,7 @@
 
 pub(super) mod agent;
 pub(super) mod health_history;
+mod items;
 mod merged_history;
 pub(super) mod names;
 mod node_list;
@@ -10,23 +11,27 @@ pub(super) mod planned;
 mod restored;
 mod service_list;
 
-use std::{collections::BTreeSet, slice, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use self::{
-    node_list::{NodeRow, NodeSelection, Role, server_port, version_of},
+    items::{
+        ITEMS, ITEMS_MAX, ListedNode, NodeAgent, NodeDetails, add_folded, failing_check, list, node_summary,
+        service_summary,
+    },
+    node_list::{NodeSelection, Role},
     planned::DividedChecks,
-    service_list::{Order, Row, Selection, ServiceList, sidecar_for},
+    service_list::{Order, Selection, sidecar_for},
 };
 use crate::http::{
     request::{Call, Scope, blocking_query::visible_node},
     response::{HttpError, Json, Outcome, encode},
     routing::{Requirement::Objects, Route},
 };
-use lictor_catalog::{
-    Access, Check, Health, HealthCounts, Instance, ListPart, ListRange, NodeEntry, Status, Text, View, fold,
-    output_or_reason,
+use lictor_catalog::{Access, Instance, ListRange, Text, View, fold};
+use lictor_client::{
+    routes::{HealthNumbers, InstanceSummary, List, Overview},
+    status::Condition,
 };
-use lictor_client::status::Condition;
 use lictor_cluster::watch::Topics;
 
 pub const ROUTES: &[Route] = &[
@@ -38,13 +43,6 @@ pub const ROUTES: &[Route] = &[
 pub const SERVICE_ROUTE: Route =
     Route::get("/v1/catalog/overview/service/", Objects, |call| Box::pin(service(call))).in_replica();
 
-/// Number of items in each list, by default and at most.
-const ITEMS: usize = 50;
-const ITEMS_MAX: usize = 500;
-/// Maximum length of a check's output. The rest is left out.
-const OUTPUT_BYTES_MAX: usize = 1024;
-/// Maximum number of tags of a service. Further ones are left out, because each instance may have its own.
-const TAGS_MAX: usize = 20;
 /// Delay of a response if the catalog has already changed since the client's previous request. It limits each client to
 /// five responses per second.
 const COLLECT_TIME: Duration = Duration::from_millis(200);
@@ -70,36 +68,34 @@ async fn overview(call: Call) -> Outcome {
             } else {
                 (overview.failing_checks(checks), None, 0)
             };
-        json.object(|json| {
-            json.key("Datacenter").text(call.api.datacenter());
-            json.key("Instances").number(overview.instance_count() as u64);
-            if call.query.has("restored") {
-                restored::write(json.key("Restored"), view);
+        let nodes = match &detailed {
+            Some(selection) => {
+                list(node_list::select(view, selection), |row| ListedNode::Detailed(NodeDetails::of(row)))
             }
-            match &folded {
-                Some(selection) => write_folded(json, view, selection, maintenance),
-                None => list(json.key("Services"), overview.services(services), |json, (service, counts)| {
-                    json.key("Name").text(service.name());
-                    json.key("Tags")
-                        .list(|json| service.tags(TAGS_MAX).iter().for_each(|tag| json.text(tag)));
-                    write_counts(json, counts);
-                }),
+            None => {
+                let mut part = overview.nodes(nodes);
+                part.failing = part.failing.saturating_sub(nodes_in_maintenance);
+                list(part, |entry| ListedNode::Short(node_summary(entry, overview.instances_on(entry))))
             }
-            match &detailed {
-                Some(selection) => {
-                    list(json.key("Nodes"), node_list::select(view, selection), write_node_row)
-                }
-                None => {
-                    let mut part = overview.nodes(nodes);
-                    part.failing = part.failing.saturating_sub(nodes_in_maintenance);
-                    list(json.key("Nodes"), part, |json, entry| {
-                        write_node_head(json, entry);
-                        json.key("Instances").number(overview.instances_on(entry) as u64);
-                    })
-                }
+        };
+        let mut response = Overview {
+            datacenter: call.api.datacenter().to_string(),
+            instances: overview.instance_count(),
+            restored: call.query.has("restored").then(|| restored::find(view)),
+            maintenance: None,
+            services: List::default(),
+            sources: None,
+            nodes,
+            checks: list(failing, failing_check),
+        };
+        match &folded {
+            Some(selection) => add_folded(&mut response, view, selection, maintenance),
+            None => {
+                response.services =
+                    list(overview.services(services), |(service, counts)| service_summary(service, counts))
             }
-            list(json.key("Checks"), failing, write_check);
-        });
+        }
+        json.serialized(&response);
     })
     .await
 }
@@ -146,102 +142,6 @@ fn invalid(name: &str, found: &str, expected: &str) -> HttpError {
     HttpError::bad(format!("Invalid value {found:?} for ?{name}: expected {expected}"))
 }
 
-fn write_check(json: &mut Json, check: &Arc<Check>) {
-    json.key("CheckID").text(&check.id);
-    json.key("Name").text(&check.name);
-    json.key("Status").text(check.status.as_str());
-    let output = output_or_reason(check);
-    json.key("Output").text(&output[..output.floor_char_boundary(OUTPUT_BYTES_MAX)]);
-    json.key("Node").text(&check.node);
-    json.key("ServiceName").text(&check.service_name);
-    json.key("ServiceID").text(&check.service_id);
-}
-
-fn write_node_head(json: &mut Json, entry: &NodeEntry) {
-    json.key("Node").text(&entry.node().name);
-    json.key("Address").text(&entry.node().address);
-    json.key("Status").text(status(entry).as_str());
-}
-
-fn write_node_row(json: &mut Json, row: NodeRow<'_>) {
-    write_node_head(json, row.entry);
-    write_agent(json, row.entry);
-    write_counts(json, row.counts);
-    planned::write_count(json, row.maintenance);
-    if planned::is_node_in_maintenance(row.entry) {
-        json.key("InMaintenance").flag(true);
-    }
-    let Some(worst) = row.worst else { return json.key("Worst").null() };
-    json.key("Worst").object(|json| {
-        json.key("Service").text(&worst.service.name);
-        json.key("ID").text(&worst.service.id);
-        json.key("Status").text(if worst.health_without_role() == Health::Critical {
-            "critical"
-        } else {
-            "warning"
-        });
-    });
-}
-
-/// Writes the keys that describe the agent of a node.
-fn write_agent(json: &mut Json, entry: &NodeEntry) {
-    json.key("Role").text(Role::of(entry).as_str());
-    json.key("Version").text(version_of(entry));
-    if let Some(port) = server_port(entry) {
-        json.key("ServerPort").number(u64::from(port));
-    }
-}
-
-/// Writes the keys `Services` and `Sources`. With the checks that enable maintenance mode, it also writes `Maintenance`.
-fn write_folded(
-    json: &mut Json,
-    view: &View,
-    selection: &Selection<'_>,
-    maintenance: Option<ListPart<&Arc<Check>>>,
-) {
-    let services = ServiceList::new(view);
-    let sources = |json: &mut Json, rows| {
-        json.key("Sources").list(|json| services.sources(rows).iter().for_each(|source| json.text(source)));
-    };
-    let mut selected = services.select(selection);
-    if let Some(checks) = maintenance {
-        let affected = services.rows().iter().filter(|row| row.maintenance + row.sidecar_maintenance > 0);
-        selected.failing -= affected.clone().filter(|row| !row.has_failure()).count();
-        json.key("Maintenance").object(|json| {
-            list(json.key("Checks"), checks, write_check);
-            json.key("Services").list(|json| {
-                for row in affected.take(ITEMS_MAX) {
-                    json.object(|json| {
-                        json.key("Name").text(row.service.name());
-                        write_row_counts(json, row);
-                    });
-                }
-            });
-        });
-    }
-    list(json.key("Services"), selected, |json, row| {
-        json.key("Name").text(row.service.name());
-        json.key("Tags").list(|json| row.tags(selection, TAGS_MAX).iter().for_each(|tag| json.text(tag)));
-        write_row_counts(json, row);
-        if row.sidecar_counts.is_failing() {
-            let names = row.sidecars.iter().take(ITEMS).map(|sidecar| sidecar.name());
-            json.key("SidecarNames").list(|json| names.for_each(|name| json.text(name)));
-        }
-        sources(json, slice::from_ref(row));
-    });
-    sources(json, services.rows());
-}
-
-/// Writes the numbers of the instances and sidecars of a service.
-fn write_row_counts(json: &mut Json, row: &Row<'_>) {
-    write_counts(json, row.counts);
-    planned::write_count(json, row.maintenance);
-    json.key("Sidecars").object(|json| {
-        write_counts(json, row.sidecar_counts);
-        planned::write_count(json, row.sidecar_maintenance);
-    });
-}
-
 async fn service(call: Call) -> Outcome {
     let (key, search) = (fold(call.name("Missing service name")?), search_text(&call));
     let range = range(&call, &search, "from")?;
@@ -254,12 +154,9 @@ async fn service(call: Call) -> Outcome {
         json.object(|json| {
             json.key("Tags").list(|json| tags.iter().take(ITEMS_MAX).for_each(|tag| json.text(tag)));
             json.key("SharedTags").list(|json| shared_tags(&all).for_each(|tag| json.text(tag)));
-            write_instances(json, view, &all, range);
-            let faults = view.unfiltered().role_faults_of(&key);
-            if access == Access::Direct && !all.is_empty() && !faults.is_empty() {
-                json.key("RoleFaults")
-                    .list(|json| faults.iter().for_each(|fault| json.text(&fault.to_string())));
-            }
+            let has_roles = access == Access::Direct && !all.is_empty();
+            let faults = if has_roles { view.unfiltered().role_faults_of(&key) } else { Vec::new() };
+            write_instances(json, view, &all, range, faults.iter().map(ToString::to_string).collect());
         });
     })
     .await
@@ -278,36 +175,30 @@ async fn node(call: Call) -> Outcome {
         let Some(entry) = visible_node(view, name) else { return json.null() };
         json.object(|json| {
             encode::node(json.key("Node"), entry.node());
-            write_agent(json, entry);
+            json.members(&NodeAgent::of(entry));
             json.key("Checks").list(|json| {
                 entry.checks().iter().for_each(|it| encode::check(json, it, (it.created, it.modified)));
             });
-            write_instances(json, view, &view.instances_on(entry).collect::<Vec<_>>(), range);
+            write_instances(json, view, &view.instances_on(entry).collect::<Vec<_>>(), range, Vec::new());
         });
     })
     .await
 }
 
-fn write_instances(json: &mut Json, view: &View, all: &[&Arc<Instance>], range: ListRange<'_>) {
+fn write_instances(
+    json: &mut Json,
+    view: &View,
+    all: &[&Arc<Instance>],
+    range: ListRange<'_>,
+    role_faults: Vec<String>,
+) {
     let part = range.of_instances(all);
-    json.key("Health").object(|json| {
-        write_counts(json, all.iter().map(|instance| instance.health_without_role()).collect());
-        planned::write_count(
-            json,
-            all.iter().filter(|instance| planned::is_in_maintenance(view, instance)).count(),
-        );
-    });
+    let counts = all.iter().map(|instance| instance.health_without_role()).collect();
+    let maintenance = all.iter().filter(|instance| planned::is_in_maintenance(view, instance)).count();
+    json.members(&InstanceSummary { health: HealthNumbers::new(counts, maintenance), role_faults });
     planned::write_excused(json, view, &part.items);
     json.key("Matching").number(part.matching as u64);
     json.key("Items").list(|json| part.items.iter().for_each(|instance| encode::instance(json, instance)));
-}
-
-/// Writes the keys with the numbers of instances.
-pub(super) fn write_counts(json: &mut Json, counts: HealthCounts) {
-    json.key("Instances").number(counts.total() as u64);
-    json.key("Passing").number(counts.passing as u64);
-    json.key("Warning").number(counts.warning as u64);
-    json.key("Critical").number(counts.critical as u64);
 }
 
 fn search_text(call: &Call) -> String {
@@ -324,21 +215,4 @@ fn range<'a>(call: &Call, search: &'a str, from: &str) -> Result<ListRange<'a>, 
 fn number(call: &Call, name: &str) -> Result<Option<usize>, HttpError> {
     let parse = |text: &str| text.parse().map_err(|_| HttpError::bad(format!("Invalid value for ?{name}")));
     call.query.get(name).map(parse).transpose()
-}
-
-fn list<T>(json: &mut Json, listed: ListPart<T>, mut write: impl FnMut(&mut Json, T)) {
-    json.object(|json| {
-        json.key("Total").number(listed.total as u64);
-        json.key("Failing").number(listed.failing as u64);
-        json.key("Matching").number(listed.matching as u64);
-        json.key("Items").list(|json| {
-            listed.items.into_iter().for_each(|item| json.object(|json| write(json, item)));
-        });
-    });
-}
-
-/// Returns the worst status of a node's own checks.
-fn status(entry: &NodeEntry) -> Status {
-    let statuses = entry.checks().iter().map(|check| &check.status);
-    statuses.max_by_key(|status| status.health()).cloned().unwrap_or(Status::Passing)
 }

@@ -59,13 +59,6 @@ pub fn is_in_maintenance(view: &View, instance: &Instance) -> bool {
         && (instance.is_in_maintenance() || owner().is_some_and(|owner| owner.is_in_maintenance()))
 }
 
-/// Writes the number of the critical instances that are in maintenance, unless there are none.
-pub fn write_count(json: &mut Json, count: usize) {
-    if count > 0 {
-        json.key("Maintenance").number(count as u64);
-    }
-}
-
 /// Writes the checks of these instances that do not pass for a planned reason, unless there are none.
 pub fn write_excused(json: &mut Json, view: &View, instances: &[&Arc<Instance>]) {
     let mut excused = Vec::new();
