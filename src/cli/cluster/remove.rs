@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
-use serde_json::Value;
 
 use super::{
     invite::datacenters,
@@ -137,8 +136,7 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>, is
         None => follow_key_change(client, was_invited, GOSSIP).await?,
     }
     // An agent that still runs has refuted its leave. Without the new key, it would now count as failed.
-    let entry = Request::get(format!("/v1/catalog/node/{node}")).with("dc", datacenter);
-    if was_invited && client.read::<Value>(entry).await.is_ok_and(|entry| entry.is_null()) {
+    if was_invited && matches!(attempt.find_node().await, Ok(false)) {
         attempt.prune_member().await;
     }
     Ok(())

@@ -14,6 +14,7 @@ scenarios![
     leader_is_removed_although_its_handover_fails: 0..3,
     removal_is_repeated_if_the_leader_dies: 0..4,
     one_request_removes_a_server_and_can_be_repeated,
+    server_stays_in_raft_if_its_token_cannot_be_revoked,
     only_the_blocked_paths_of_the_own_agent_count,
     datacenter_without_a_leader_still_revokes_a_host,
     client_agent_saves_a_removed_server_within_seconds: 0..3,
@@ -83,6 +84,17 @@ fn one_request_removes_a_server_and_can_be_repeated() {
         assert!(removed["WasInvited"] == true && removed["WasServer"] == true, "{body}");
         assert_is_gone(&yew, &oak, &admin);
     }
+}
+
+/// The leader blocks the removal, so the command takes the steps itself.
+fn server_stays_in_raft_if_its_token_cannot_be_revoked() {
+    let [oak, elm, _yew] = servers();
+    oak.folder.write("blocked.hcl", r#"http_config { block_endpoints = ["/v1/acl/removal"] }"#);
+    oak.run(&["reload"]).success();
+    let operator = oak.token_with(r#"acl = "write" operator = "write" node_prefix "" { policy = "write" }"#);
+    let refused = elm.run(&["remove", "-token", &operator, "yew"]);
+    assert!(refused.stderr.contains("management"), "{refused:?}");
+    assert_eq!(oak.voters(), 3);
 }
 
 fn only_the_blocked_paths_of_the_own_agent_count() {

@@ -56,8 +56,7 @@ fn whole_seconds(nanos: u64) -> Option<String> {
 
 pub async fn handle(call: Call) -> Outcome {
     let catalog = catalog_for_hosts(&call)?;
-    let (datacenter, node) =
-        call.rest.split_once('/').ok_or_else(|| HttpError::bad("expected DATACENTER/NODE"))?;
+    let (datacenter, node) = named_host(&call)?;
     if call.method == Method::DELETE {
         return if node == "*" {
             remove_datacenter(&call, datacenter).await
@@ -78,6 +77,18 @@ pub async fn handle(call: Call) -> Outcome {
         && catalog.waiting_datacenters().iter().any(|name| name.eq_ignore_ascii_case(datacenter));
     let warning = if waits { not_copied(datacenter, &primary) } else { warning };
     Ok(Reply::flag(true).with_warning(&warning))
+}
+
+/// Fails as the deletion of the host would, but changes nothing. It has a route of its own, because a server that ignores a
+/// parameter would delete the host.
+pub async fn check_revocation(call: Call) -> Outcome {
+    let (datacenter, node) = named_host(&call)?;
+    end_host(&*catalog_for_hosts(&call)?, authorization(&call)?.token(), datacenter, node)?;
+    Ok(Reply::flag(true))
+}
+
+fn named_host(call: &Call) -> Result<(&str, &str), HttpError> {
+    call.rest.split_once('/').ok_or_else(|| HttpError::bad("expected DATACENTER/NODE"))
 }
 
 /// Ends the tokens and the certificate of a host. The response says whether it has joined with an invitation. With the

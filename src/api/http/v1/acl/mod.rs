@@ -44,6 +44,7 @@ use lictor_catalog::{
     AclRefusal, Authorization, Command, Refusal, Table,
     acl::{Operation, Resource, Right},
 };
+use lictor_client::removal::REVOCABLE_PATH;
 use lictor_cluster::Repeat;
 use lictor_io::random;
 
@@ -78,6 +79,8 @@ pub const ROUTES: &[Route] = &of_acls([
     Route::get("/v1/acl/hosts", ReadOrServer(Resource::Acl), |call| Box::pin(host::list(call))),
     Route::write("/v1/acl/host/", &["PUT", "DELETE"], Write(Resource::Acl), Repeat::IfNotExecuted,
         |call| Box::pin(host::handle(call))).datacenter_in(DatacenterIn::Host),
+    Route::get(REVOCABLE_PATH, Write(Resource::Acl), |call| Box::pin(host::check_revocation(call)))
+        .datacenter_in(DatacenterIn::Host),
     Route::get("/v1/acl/secrets", Read(Resource::Acl), |call| Box::pin(rotation::show(call))),
     Route::put("/v1/acl/rotation", Write(Resource::Acl), Repeat::IfNotExecuted,
         |call| Box::pin(rotation::start(call))).datacenter_in(DatacenterIn::Primary),
