@@ -250,11 +250,11 @@ impl Registrations {
         }
         sync.error = error.to_string();
         if is_forbidden {
-            OwnCopy::ReadForbidden
+            OwnCopy::TokenRejected
         } else if affects_all_calls(&error) {
             OwnCopy::NoServer
         } else {
-            OwnCopy::ReadRefused
+            OwnCopy::ReadFailed
         }
     }
 

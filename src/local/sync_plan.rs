@@ -7,10 +7,10 @@ pub enum OwnCopy {
     Current,
     /// This server has a full or hanging disk, so it does not see what the leader has stored or removed.
     Stuck { is_leader: bool },
-    /// A server has refused the token with which this client agent reads its node.
-    ReadForbidden,
+    /// A server has rejected the token with which this client agent reads its node.
+    TokenRejected,
     /// A server has responded to that read with another error.
-    ReadRefused,
+    ReadFailed,
     /// No server has answered that read.
     NoServer,
 }
@@ -23,7 +23,7 @@ pub enum Plan {
     Everything,
     /// Write all differences, and then all registrations again. With `asks_other_server`, compare with that server's catalog.
     Rewrite { asks_other_server: bool },
-    /// Write the local changes, and repeat the full comparison after a long pause, because it will probably be refused again.
+    /// Write the local changes, and repeat the full comparison after a long pause, because the token will probably stay invalid.
     ChangesAndRetryLater,
     /// Write the local changes, and repeat the full comparison soon.
     ChangesAndRetrySoon,
@@ -41,8 +41,8 @@ pub fn plan(is_full: bool, copy: OwnCopy) -> Plan {
         // No other server has a newer catalog than the leader.
         OwnCopy::Stuck { is_leader } => Plan::Rewrite { asks_other_server: !is_leader },
         // The tokens of the services may still work.
-        OwnCopy::ReadForbidden => Plan::ChangesAndRetryLater,
-        OwnCopy::ReadRefused => Plan::ChangesAndRetrySoon,
+        OwnCopy::TokenRejected => Plan::ChangesAndRetryLater,
+        OwnCopy::ReadFailed => Plan::ChangesAndRetrySoon,
         OwnCopy::NoServer => Plan::OnlyRetry,
     }
 }
@@ -68,8 +68,8 @@ mod tests {
         check_cases(CASES, |case| {
             let faults = [
                 ("stuck", OwnCopy::Stuck { is_leader: case.has("leader") }),
-                ("forbidden", OwnCopy::ReadForbidden),
-                ("refused", OwnCopy::ReadRefused),
+                ("forbidden", OwnCopy::TokenRejected),
+                ("refused", OwnCopy::ReadFailed),
                 ("no-server", OwnCopy::NoServer),
             ];
             let fault = faults.into_iter().find(|(word, _)| case.has(word));

@@ -3,15 +3,15 @@
 /// One answer, and the host that has received it.
 pub(super) struct AnswerFacts {
     /// Whether the server says that this host is removed, or a copy.
-    pub objects: bool,
+    pub has_objection: bool,
     pub has_secrets: bool,
     /// Whether the secrets of this host list the key of the server.
     pub is_known: bool,
     /// Whether this host is a server that takes its secrets from the primary datacenter, and the answer is from its own one.
     pub is_from_neighbour: bool,
     /// Whether the answer has only the secrets that this host has.
-    pub is_no_news: bool,
-    /// Whether an operator has recently directed this host to other servers.
+    pub has_same_secrets: bool,
+    /// Whether an operator has recently named other servers than this one.
     pub is_overruled: bool,
     pub host_has_secrets: bool,
     pub host_has_gossip: bool,
@@ -21,14 +21,14 @@ pub(super) struct AnswerFacts {
 pub(super) enum Weight {
     /// The host stops waiting at once.
     Objection,
-    /// The other servers get only a moment more.
+    /// The answer is good enough, so the host waits only briefly for the others.
     Sufficient,
     /// The host keeps waiting for the others.
     Insufficient,
 }
 
 pub(super) fn weigh(facts: &AnswerFacts) -> Weight {
-    if facts.objects {
+    if facts.has_objection {
         return Weight::Objection;
     }
     // Without gossip, only objections matter, and any server may have one.
@@ -39,8 +39,8 @@ pub(super) fn weigh(facts: &AnswerFacts) -> Weight {
     if !facts.host_has_secrets {
         return Weight::Sufficient;
     }
-    // The neighbours of a server that has lost the primary datacenter answer sooner than that.
-    let may_be_outdated = facts.is_from_neighbour && facts.is_no_news;
+    // Neighbours answer sooner than the primary datacenter, but may have the same outdated secrets.
+    let may_be_outdated = facts.is_from_neighbour && facts.has_same_secrets;
     if facts.is_known && !may_be_outdated { Weight::Sufficient } else { Weight::Insufficient }
 }
 
@@ -67,11 +67,11 @@ mod tests {
     fn host_waits_until_a_known_server_has_answered() {
         check_cases(CASES, |case| {
             weigh(&AnswerFacts {
-                objects: case.has("objects"),
+                has_objection: case.has("objects"),
                 has_secrets: !case.has("empty"),
                 is_known: !case.has("unknown"),
                 is_from_neighbour: case.has("neighbour"),
-                is_no_news: case.has("no-news"),
+                has_same_secrets: case.has("no-news"),
                 is_overruled: case.has("overruled"),
                 host_has_secrets: !case.has("new-host"),
                 host_has_gossip: !case.has("no-gossip"),

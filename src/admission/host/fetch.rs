@@ -124,11 +124,11 @@ impl Fetcher {
             let is_named = answer.server.from.is_some_and(|from| further.contains(&from));
             answer.server.is_overruled = needs_primary && is_neighbour && !is_named;
             let weight = weigh(&AnswerFacts {
-                objects: answer.status.validity.is_some_and(|validity| validity != HostValidity::Good),
+                has_objection: answer.status.validity.is_some_and(|validity| validity != HostValidity::Good),
                 has_secrets: answer.status.secrets.is_ok(),
                 is_known: answer.is_known(&stored),
                 is_from_neighbour: is_neighbour,
-                is_no_news: answer.is_no_news(&stored),
+                has_same_secrets: answer.is_no_news(&stored),
                 is_overruled: answer.server.is_overruled,
                 host_has_secrets: stored.secrets.is_some(),
                 host_has_gossip: self.context.pool.ended().borrow().is_none(),

@@ -158,7 +158,7 @@ impl GlobalData {
             steps.push(CopyStep::Authority(self.authority.clone()));
         }
 
-        let is_needed = decision == CopyDecision::StoreAsNeeded;
+        let is_needed = decision == CopyDecision::StoreAndNeed;
         let is_state_new = waits != federation.is_waiting || self.datacenters != federation.datacenters;
         if is_needed || is_state_new || !steps.is_empty() {
             let origin = (!waits).then(|| self.origin.clone());

@@ -16,24 +16,24 @@ pub(super) struct CopyFacts {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CopyDecision {
-    /// Keep the own data until an operator decides. Only records that never go back are stored.
+    /// Keep the own data until an operator decides. Only new and ended hosts and invitations are stored.
     Wait,
     /// Store the copy, and need its version from now on.
-    StoreAsNeeded,
+    StoreAndNeed,
     /// Store what differs. A later copy may take that back.
     Store,
 }
 
 pub(super) fn decide(facts: &CopyFacts) -> CopyDecision {
     if !facts.is_same_writer {
-        return CopyDecision::StoreAsNeeded;
+        return CopyDecision::StoreAndNeed;
     }
     if !facts.has_needed {
         // The source has gone back. If that loses nothing, its version replaces the needed one.
-        return if facts.replaces_what_matters { CopyDecision::Wait } else { CopyDecision::StoreAsNeeded };
+        return if facts.replaces_what_matters { CopyDecision::Wait } else { CopyDecision::StoreAndNeed };
     }
     if facts.replaces_what_matters || facts.adds_what_matters {
-        CopyDecision::StoreAsNeeded
+        CopyDecision::StoreAndNeed
     } else {
         CopyDecision::Store
     }
@@ -46,14 +46,14 @@ mod tests {
 
     const CASES: &str = "
         a host reports its version     |                                 | Store
-        an operator creates a token    | adds                            | StoreAsNeeded
-        an operator deletes a policy   | replaces                        | StoreAsNeeded
+        an operator creates a token    | adds                            | StoreAndNeed
+        an operator deletes a policy   | replaces                        | StoreAndNeed
         restored servers lack a token  | went-back replaces              | Wait
         they also have a new token     | went-back replaces adds         | Wait
-        they lack nothing that matters | went-back                       | StoreAsNeeded
-        they only have a new token     | went-back adds                  | StoreAsNeeded
-        the role has moved             | other-writer                    | StoreAsNeeded
-        a forced move loses writes     | other-writer went-back replaces | StoreAsNeeded
+        they lack nothing that matters | went-back                       | StoreAndNeed
+        they only have a new token     | went-back adds                  | StoreAndNeed
+        the role has moved             | other-writer                    | StoreAndNeed
+        a forced move loses writes     | other-writer went-back replaces | StoreAndNeed
     ";
 
     #[test]

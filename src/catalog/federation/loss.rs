@@ -1,7 +1,7 @@
 //! Decides whether an operator would miss a record that a copy replaces.
 //!
-//! The hosts of the datacenter itself never go back, because it sends them to the primary one again. Agents repeat what they report
-//! about themselves.
+//! A datacenter sends its own hosts to the primary one again, with their removals and services, but not with their rights.
+//! Agents repeat what they report about themselves.
 
 use crate::{AnyRecord, HostIdentity, Invitation, Token};
 
@@ -9,22 +9,23 @@ use crate::{AnyRecord, HostIdentity, Invitation, Token};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Loss {
     Harmless,
-    /// The creation, change or deletion of a token that belongs to no host, and has not expired.
+    /// The creation, change or deletion of a token that belongs to no host. It is harmless if the stored token, or else the
+    /// new one, has expired.
     Token,
-    /// A host of another datacenter.
-    Host,
+    /// A host of another datacenter is missing.
+    HostDeleted,
     /// The policies or roles of a host, or the services that it may register.
     HostRights,
-    /// The removal of a host of another datacenter.
-    HostRemoval,
-    /// The revocation of an invitation that could still be used.
-    Revocation,
+    /// A removed host of another datacenter returns.
+    RemovalUndone,
+    /// A revoked invitation can be used again.
+    RevocationUndone,
     /// The creation, change or deletion of any other record, such as a policy.
     Record,
 }
 
-/// Judges the replacement of `before` by `after` in the datacenter `own`. They are `None` where the record does not exist.
-/// `now` is in nanoseconds since 1970.
+/// Judges the replacement of the stored record `before` by the copied one `after`, in the datacenter `own`. They are `None`
+/// where the record does not exist. `now` is in nanoseconds since 1970.
 pub(super) fn loss_of(before: Option<&AnyRecord>, after: Option<&AnyRecord>, own: &str, now: u64) -> Loss {
     use AnyRecord::{AclTokens, Invitations};
     match (before, after) {
@@ -53,7 +54,7 @@ fn of_changed_host(before: &Token, after: &Token, own: &str) -> Loss {
     // This datacenter restores the removals and the services of its own hosts.
     let is_own = *old.datacenter == *own;
     if old.is_removed {
-        return if is_own { Loss::Harmless } else { Loss::HostRemoval };
+        return if is_own { Loss::Harmless } else { Loss::RemovalUndone };
     }
     let has_other_rights = before.links != after.links || before.roles != after.roles;
     let has_other_services = !is_own && old.services != new.services;
@@ -63,13 +64,13 @@ fn of_changed_host(before: &Token, after: &Token, own: &str) -> Loss {
 fn of_deleted_host(host: &HostIdentity, own: &str) -> Loss {
     // The token with a host's former secret exists only during a rotation.
     let is_auxiliary = host.is_former || host.is_for_replication;
-    if *host.datacenter == *own || is_auxiliary { Loss::Harmless } else { Loss::Host }
+    if *host.datacenter == *own || is_auxiliary { Loss::Harmless } else { Loss::HostDeleted }
 }
 
 fn of_changed_invitation(before: &Invitation, after: &Invitation, own: &str, now: u64) -> Loss {
     let is_usable_again = before.is_revoked && !after.is_revoked && after.expires_at > now;
     // This datacenter restores the invitations whose uses it counts.
-    if is_usable_again && !after.is_counted_in(own) { Loss::Revocation } else { Loss::Harmless }
+    if is_usable_again && !after.is_counted_in(own) { Loss::RevocationUndone } else { Loss::Harmless }
 }
 
 #[cfg(test)]
@@ -89,21 +90,21 @@ mod tests {
         a host joins                      | host created                    | Harmless
         a host reports its version        | host                            | Harmless
         a host is removed                 | host removed other-role         | Harmless
-        a removed host returns            | host was-removed                | HostRemoval
+        a removed host returns            | host was-removed                | RemovalUndone
         an own removed host returns       | host was-removed own other-role | Harmless
         a host gets another role          | host other-role                 | HostRights
         an own host gets another role     | host other-role own             | HostRights
         a host gets other services        | host other-services             | HostRights
         an own host gets other services   | host other-services own         | Harmless
         the token for replication changes | host replication other-role     | Harmless
-        a host is missing                 | host deleted                    | Host
+        a host is missing                 | host deleted                    | HostDeleted
         an own host is missing            | host deleted own                | Harmless
         a former secret is dropped        | host deleted former             | Harmless
         the token for replication is gone | host deleted replication        | Harmless
         an invitation is created          | invitation created              | Harmless
         an invitation is deleted          | invitation deleted was-revoked  | Harmless
         an invitation is used             | invitation                      | Harmless
-        a revoked invitation returns      | invitation was-revoked          | Revocation
+        a revoked invitation returns      | invitation was-revoked          | RevocationUndone
         it has expired meanwhile          | invitation was-revoked expired  | Harmless
         this datacenter counts its uses   | invitation was-revoked own      | Harmless
         a policy is changed               |                                 | Record

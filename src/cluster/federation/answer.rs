@@ -103,7 +103,7 @@ impl Link {
         match caller {
             Caller::KnownServer | Caller::NewServer => Ok(()),
             Caller::Unproved => Err(Refusal::UnknownServer(name.clone())),
-            Caller::RemovedDatacenter => Err(Refusal::Removed(name.clone())),
+            Caller::UninvitedDatacenter => Err(Refusal::Removed(name.clone())),
             Caller::NoLink => Err(Refusal::NotUpgraded),
         }
     }

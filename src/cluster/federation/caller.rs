@@ -15,6 +15,7 @@ pub(super) struct CallerFacts {
     pub has_known_key: bool,
     /// Whether a removed server had that key.
     pub has_removed_key: bool,
+    /// Whether `lictor rotate` is replacing the certificate authority.
     pub is_rotating: bool,
 }
 
@@ -26,7 +27,7 @@ pub(super) enum Caller {
     /// It is refused, because nothing shows that it is a server there.
     Unproved,
     /// It is refused, because its datacenter was removed or never invited.
-    RemovedDatacenter,
+    UninvitedDatacenter,
     /// This datacenter accepts no calls.
     NoLink,
 }
@@ -36,11 +37,12 @@ pub(super) fn identify(facts: &CallerFacts) -> Caller {
         return Caller::NoLink;
     }
     if !facts.is_invited_datacenter {
-        return Caller::RemovedDatacenter;
+        return Caller::UninvitedDatacenter;
     }
     if facts.has_unknown_forwarder {
         return Caller::Unproved;
     }
+    // A known key is enough, even with another ID, or if its server was removed before it joined again.
     if facts.has_known_key {
         return Caller::KnownServer;
     }
@@ -67,7 +69,7 @@ mod tests {
         a removed server calls                 | removed-key                  | Unproved
         a restored datacenter calls            | other-id                     | Unproved
         a stranger claims to forward a call    | known-key unknown-forwarder  | Unproved
-        the datacenter was removed             | known-key removed-datacenter | RemovedDatacenter
+        the datacenter was removed             | known-key removed-datacenter | UninvitedDatacenter
         these servers were set up by hand      | no-link removed-datacenter   | NoLink
     ";
 

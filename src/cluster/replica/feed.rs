@@ -519,7 +519,7 @@ impl Follower {
             });
             let batch = match step {
                 Step::SendComplete => self.feed.complete_copy(catalog).await?,
-                Step::SendMissed(known) => self.feed.missed_changes(catalog, known, needs_digest).await?,
+                Step::SendAfter(known) => self.feed.missed_changes(catalog, known, needs_digest).await?,
                 Step::SendShared => {
                     let shared = newest.expect("this step needs a shared batch");
                     self.is_report_due = false;

@@ -19,7 +19,7 @@ pub(super) enum Position {
     Ahead {
         /// Whether this server may lack changes.
         server_lags: bool,
-        /// Whether this server has been up to date for long enough to catch up.
+        /// Whether this server has been up to date for so long that missing entries would have arrived.
         has_waited: bool,
     },
 }
@@ -28,7 +28,7 @@ pub(super) enum Position {
 pub(super) struct SharedBatch {
     pub from: u64,
     pub index: u64,
-    /// Whether it is a complete copy instead. Those have a limit, so they are not sent this way.
+    /// Whether it is a complete copy instead. Only a few followers may receive one at once, so it is never shared.
     pub is_complete: bool,
     pub has_digest: bool,
     /// Whether it confirms that nothing has changed, and the follower has not received it.
@@ -40,7 +40,7 @@ pub(super) enum Step {
     SendComplete,
     SendShared,
     /// Encode the changes after this index for this follower, even if there are none.
-    SendMissed(u64),
+    SendAfter(u64),
     /// Wait for the next shared batch.
     WaitForBatch,
     /// Wait a moment. This server may have received fewer entries than the one that the follower had before.
@@ -61,6 +61,7 @@ pub(super) fn next_step(facts: &FeedFacts) -> Step {
         Position::At(known) => known,
     };
     if let Some(shared) = &facts.shared {
+        // The batch is next if it brings news without a gap, or is a new report at the index of the follower.
         let has_news = shared.index > known;
         let is_next =
             if has_news { shared.from <= known } else { shared.index == known && shared.is_new_report };
@@ -69,10 +70,10 @@ pub(super) fn next_step(facts: &FeedFacts) -> Step {
             return Step::SendShared;
         }
         if has_news {
-            return Step::SendMissed(known);
+            return Step::SendAfter(known);
         }
     }
-    if facts.is_report_due || facts.needs_digest { Step::SendMissed(known) } else { Step::WaitForBatch }
+    if facts.is_report_due || facts.needs_digest { Step::SendAfter(known) } else { Step::WaitForBatch }
 }
 
 #[cfg(test)]
@@ -82,18 +83,18 @@ mod tests {
 
     const CASES: &str = "
         a new follower                          | from=4 to=6                          | SendComplete
-        the first follower connects again       | at=5 report-due                      | SendMissed(5)
+        the first follower connects again       | at=5 report-due                      | SendAfter(5)
         nothing has been encoded                | at=5                                 | WaitForBatch
         a change follows                        | at=5 from=5 to=6                     | SendShared
         the batch also has earlier changes      | at=5 from=3 to=6 report-due          | SendShared
-        a slow follower has skipped a batch     | at=5 from=6 to=7                     | SendMissed(5)
+        a slow follower has skipped a batch     | at=5 from=6 to=7                     | SendAfter(5)
         the follower has the batch              | at=6 from=5 to=6                     | WaitForBatch
         nothing has changed for a while         | at=6 from=6 to=6 new-report          | SendShared
         the report is older than the replica    | at=7 from=6 to=6 new-report          | WaitForBatch
-        the batch is a complete copy            | at=5 from=0 to=6 complete            | SendMissed(5)
+        the batch is a complete copy            | at=5 from=0 to=6 complete            | SendAfter(5)
         a digest is due, and the batch has one  | at=5 from=5 to=6 needs-digest digest | SendShared
-        a digest is due, and the batch has none | at=5 from=5 to=6 needs-digest        | SendMissed(5)
-        a digest is due without a change        | at=6 from=5 to=6 needs-digest        | SendMissed(6)
+        a digest is due, and the batch has none | at=5 from=5 to=6 needs-digest        | SendAfter(5)
+        a digest is due without a change        | at=6 from=5 to=6 needs-digest        | SendAfter(6)
         the follower comes from a faster server | ahead                                | WaitForCatalog
         this server has an older disk           | ahead waited                         | Compare
         this server is cut off                  | ahead waited lags                    | End

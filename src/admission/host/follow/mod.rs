@@ -271,7 +271,7 @@ impl Follower {
         let facts = NeedFacts {
             is_behind: announced > own.map(|own| own.number) || lacks_credential,
             is_lost: self.asked_at.is_none() || self.is_lost(),
-            has_inquiry: inquiry.is_some(),
+            doubts_validity: inquiry.is_some(),
             is_rejected,
             has_unreadable_packets: self.has_unreadable_packets(),
             is_in_fleet: self.fetcher.context.is_in_fleet(),

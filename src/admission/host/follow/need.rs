@@ -6,7 +6,7 @@ pub(super) struct NeedFacts {
     /// Whether this agent has not asked since its start, or reaches no server, leader or primary datacenter.
     pub is_lost: bool,
     /// Whether this agent wants to know if it is still a valid host, and not removed or a copy.
-    pub has_inquiry: bool,
+    pub doubts_validity: bool,
     /// Whether a server has just rejected its certificate.
     pub is_rejected: bool,
     /// Whether gossip has just received packets with an unknown key.
@@ -34,16 +34,16 @@ pub(super) enum Need {
 }
 
 pub(super) fn decide(facts: &NeedFacts) -> Need {
-    // Servers test late hosts with the new key. That must not make a fleet skip its pauses.
+    // A host that is behind expects packets with the new key. In a fleet they are no alarm, or all would skip their pauses.
     let expects_new_key = facts.is_behind && facts.is_in_fleet;
     if facts.has_unreadable_packets && !expects_new_key {
         return Need::Alarm;
     }
-    // Without an inquiry, the agent already knows why it is rejected.
-    if facts.is_rejected && facts.has_inquiry {
+    // An agent without doubts already knows why it is rejected, or has no server to ask.
+    if facts.is_rejected && facts.doubts_validity {
         return Need::Alarm;
     }
-    let must_search = facts.is_lost || facts.has_inquiry;
+    let must_search = facts.is_lost || facts.doubts_validity;
     if facts.is_behind {
         Need::Update { asks_all: must_search }
     } else if must_search {
@@ -83,7 +83,7 @@ mod tests {
             decide(&NeedFacts {
                 is_behind: case.has("behind"),
                 is_lost: case.has("lost"),
-                has_inquiry: case.has("inquiry"),
+                doubts_validity: case.has("inquiry"),
                 is_rejected: case.has("rejected"),
                 has_unreadable_packets: case.has("unreadable"),
                 is_in_fleet: case.has("fleet"),

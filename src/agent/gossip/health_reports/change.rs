@@ -21,8 +21,10 @@ pub(super) enum Change {
     None,
     /// The health is recorded, but not as a change, because it can be compared with the catalog.
     FirstResult,
-    /// A first result that counts as a change. The token of this agent may hide the instance, so other agents may have any health.
+    /// A first result that counts as a change. This agent's token may lack the right to read the instance, so the catalog may
+    /// have any health for it.
     Hidden,
+    /// The result differs from the last one.
     Health,
     /// The instance counts as critical from now on.
     Removal,

@@ -1,4 +1,4 @@
-//! Decides what the result of one wait for a server's stream means. It does no I/O.
+//! Decides what the result of one wait for a server's stream means. A batch arrives in parts. This file does no I/O.
 //!
 //! A follower keeps a stream that has fallen silent, because the server may only be cut off for a moment. If it resumes, the
 //! network first delivers the batches that it has held back. Their age says nothing about the present.
@@ -13,7 +13,7 @@ pub(super) struct WaitFacts {
     pub failure: Option<WaitFailure>,
     /// Whether the stream has delivered a batch, and no byte of the next one.
     pub is_between_batches: bool,
-    /// The time since the stream has resumed, while all its parts were part of the backlog. Otherwise `None`.
+    /// The time since the stream has resumed. `None` if it never fell silent, or if a part has been current since.
     pub backlog_for: Option<Duration>,
     /// Whether the follower had read all batches that had arrived when it began to wait.
     pub was_drained: bool,
@@ -34,7 +34,7 @@ pub(super) enum Reception {
     Backlog,
     /// The follower looks for another server, and keeps this stream in case it resumes.
     Silence,
-    /// The servers do not accept the token, so this one is not to blame.
+    /// The servers do not accept the token, so this server is not to blame.
     Rejection,
     /// The stream is given up.
     Loss,
@@ -42,7 +42,7 @@ pub(super) enum Reception {
 
 pub(super) fn judge(facts: &WaitFacts) -> Reception {
     match (facts.failure, facts.backlog_for) {
-        // A stream cannot resume in the middle of a batch, because the follower drops the received parts.
+        // Only a stream that has stopped between batches can resume, because the follower drops the parts of an incomplete one.
         (Some(WaitFailure::TimedOut), _) if facts.is_between_batches => Reception::Silence,
         (Some(WaitFailure::TimedOut | WaitFailure::Other), _) => Reception::Loss,
         (Some(WaitFailure::Forbidden), _) => Reception::Rejection,
