@@ -21,16 +21,16 @@ use lictor_admission::decide::remove::{Ending, Peer, RaftStep, Removal, RemoveEr
 
 pub const PATH: &str = "/v1/acl/removal/";
 /// The route that only checks whether the caller could revoke the tokens of a host now.
-pub const REVOCABLE_PATH: &str = "/v1/internal/acl/revocable/";
+pub const REVOCABLE_PATH: &str = "/v1/acl/revocable/";
 /// The starts of the paths that the steps request.
 pub const STEP_PATHS: [&str; 7] = [
     "/v1/acl/host/",
+    REVOCABLE_PATH,
     "/v1/agent/force-leave/",
     "/v1/agent/members",
     "/v1/catalog/deregister",
     "/v1/catalog/node/",
     "/v1/operator/raft/",
-    REVOCABLE_PATH,
 ];
 
 /// One attempt of a removal.

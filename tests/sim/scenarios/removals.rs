@@ -95,6 +95,12 @@ fn server_stays_in_raft_if_its_token_cannot_be_revoked() {
     let refused = elm.run(&["remove", "-token", &operator, "yew"]);
     assert!(refused.stderr.contains("management"), "{refused:?}");
     assert_eq!(oak.voters(), 3);
+
+    // The check needs no route that 0.4.0 has let operators block.
+    elm.folder.write("blocked.hcl", r#"http_config { block_endpoints = ["/v1/internal/"] }"#);
+    elm.run(&["reload"]).success();
+    elm.run(&["remove", "-token", &oak.token("admin"), "yew"]).success();
+    assert_eq!(oak.voters(), 2);
 }
 
 fn only_the_blocked_paths_of_the_own_agent_count() {
