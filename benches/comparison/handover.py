@@ -39,7 +39,7 @@ def write_keys(api: Api, end: Event) -> Writes:
         key = f"{prefix}{len(confirmed) + failed}"
         try:
             is_created = api.put(f"/v1/kv/{key}?cas=0", 0)
-        except (BenchError, OSError, http.client.HTTPException):
+        except BenchError, OSError, http.client.HTTPException:
             failed, is_confirmed = failed + 1, False
         else:
             if not is_created:

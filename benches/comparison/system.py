@@ -7,9 +7,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
-
-T = TypeVar("T")
 
 # Longest wait for a condition or a response. Beyond it, the workload fails.
 DEADLINE_SECS = 60.0
@@ -24,7 +21,7 @@ class BenchError(Exception):
 FAILURES = (BenchError, OSError, http.client.HTTPException, ValueError, LookupError)
 
 
-def wait_for(what: str, probe: Callable[[], T | None], *, pause: float = 0.05, secs: float = DEADLINE_SECS) -> T:
+def wait_for[T](what: str, probe: Callable[[], T | None], *, pause: float = 0.05, secs: float = DEADLINE_SECS) -> T:
     """Returns the first true result of `probe`, which may fail until then."""
     deadline = time.monotonic() + secs
     reason = ""

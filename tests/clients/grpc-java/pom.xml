@@ -16,7 +16,7 @@
     <plugins>
       <plugin>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.6.1</version>
+        <version>3.11.0</version>
       </plugin>
     </plugins>
   </build>
@@ -30,7 +30,7 @@
     <profile>
       <id>current</id>
       <properties>
-        <grpc.version>1.85.1</grpc.version>
+        <grpc.version>1.86.0</grpc.version>
       </properties>
     </profile>
   </profiles>

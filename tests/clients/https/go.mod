@@ -1,3 +1,3 @@
 module lictor.test/https
 
-go 1.26.7
+go 1.27
