@@ -62,7 +62,7 @@ pub fn serve(arguments: &[&str]) -> Outcome<()> {
         if let Some(service) = service {
             scope.spawn(move || {
                 let start = Instant::now();
-                for turn in 1.. {
+                for turn in 1..=usize::MAX {
                     let _ = catalog.apply(instance(&service, turn * 7 % NODES, 1024 + turn % 50_000));
                     current.store(Some(Arc::new(catalog.clone())));
                     let next = start + Duration::from_secs(1) / CHURN_PER_SEC * turn as u32;

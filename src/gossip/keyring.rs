@@ -33,7 +33,7 @@ impl Key {
     pub fn parse(text: &str) -> Result<Key, ParseKeyError> {
         let bytes = STANDARD.decode(text).map_err(|error| {
             ParseKeyError::NoBase64(match error {
-                DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol(at, _) => at,
+                DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol { offset: at, .. } => at,
                 // Consul reports the start of the last, incomplete group of four characters.
                 DecodeError::InvalidLength(length) => length / 4 * 4,
                 DecodeError::InvalidPadding => text.len() / 4 * 4,

@@ -61,6 +61,6 @@ impl Control {
 
 fn message(id: &Id, record: &Record) -> Vec<u8> {
     let tags = Vec::from_iter(record.tags.iter().filter(|(name, _)| ***name != *PROOF_TAG));
-    postcard::to_allocvec(&("lictor member", id, record.version, &record.name, tags))
+    postcard::to_vec(&("lictor member", id, record.version, &record.name, tags))
         .expect("serializing to memory does not fail")
 }

@@ -33,6 +33,7 @@ pub mod file_watch;
 pub mod health_timers;
 pub mod host;
 pub mod journal;
+mod message;
 pub mod mutex;
 pub mod net;
 pub mod pace;

@@ -14,6 +14,7 @@
 //! other threads, so that it cannot delay a heartbeat. `entry_cost` has the limits.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
+#![allow(clippy::result_large_err, reason = "openraft defines the errors of its traits")]
 
 mod configuration;
 mod counters;

@@ -4,6 +4,8 @@
 // `Default` would hide that these constructors create files and random keys.
 #![allow(clippy::new_without_default)]
 
+use lictor_test_features as _;
+
 mod address;
 mod agent;
 pub mod audit;

@@ -32,6 +32,7 @@ use tokio::{net::TcpStream, time::timeout};
 use tonic::{Code, Status};
 
 use super::wait::DEADLINE;
+use lictor_io::message;
 
 /// One stream over a connection of its own.
 pub struct XdsClient {
@@ -83,11 +84,11 @@ impl XdsClient {
         let response = timeout(DEADLINE, response).await.unwrap().unwrap();
         assert!(!response.headers().contains_key("grpc-status"), "{response:?}");
         let (node, id) = proxy.split_once('/').unwrap_or(("", proxy));
-        let name = Value { kind: Some(Kind::StringValue(node.into())) };
-        let metadata = Some(Struct { fields: [("node_name".into(), name)].into() });
-        let extensions = vec![Extension { name: "x".repeat(94), ..Extension::default() }; 500];
-        let node = Some(Node { id: id.into(), metadata, extensions, ..Node::default() });
-        let node = DeltaDiscoveryRequest { node, ..DeltaDiscoveryRequest::default() }.encode_to_vec();
+        let name = message!(Value { kind: Some(Kind::StringValue(node.into())) });
+        let metadata = Some(message!(Struct { fields: [("node_name".into(), name)].into() }));
+        let extensions = vec![message!(Extension { name: "x".repeat(94) }); 500];
+        let node = Some(message!(Node { id: id.into(), metadata, extensions }));
+        let node = message!(DeltaDiscoveryRequest { node }).encode_to_vec();
         let (responses, subscribed) = (response.into_body(), resources.keys().cloned().collect());
         let mut client = XdsClient {
             requests,
@@ -100,12 +101,11 @@ impl XdsClient {
         };
         for (kind, _) in TYPES {
             let known = client.resources.iter().filter(|((other, _), _)| *other == kind);
-            let mut request = DeltaDiscoveryRequest {
+            let mut request = message!(DeltaDiscoveryRequest {
                 initial_resource_versions: known
                     .map(|((_, name), it)| (name.clone(), it.0.clone()))
                     .collect(),
-                ..DeltaDiscoveryRequest::default()
-            };
+            });
             if !["Cluster", "Listener"].contains(&kind) {
                 request.resource_names_subscribe =
                     request.initial_resource_versions.keys().cloned().collect();
@@ -155,12 +155,11 @@ impl XdsClient {
             }
         }
         for (kind, resource_names_subscribe) in new {
-            self.send(kind, DeltaDiscoveryRequest { resource_names_subscribe, ..Default::default() });
+            self.send(kind, message!(DeltaDiscoveryRequest { resource_names_subscribe }));
         }
-        let error_detail =
-            reason.map(|reason| rpc::Status { message: reason.into(), ..rpc::Status::default() });
+        let error_detail = reason.map(|reason| message!(rpc::Status { message: reason.into() }));
         let response_nonce = update.nonce.clone();
-        self.send(update.kind, DeltaDiscoveryRequest { response_nonce, error_detail, ..Default::default() });
+        self.send(update.kind, message!(DeltaDiscoveryRequest { response_nonce, error_detail }));
     }
 
     /// Accepts responses until a condition holds. Returns them, or the status with which the stream ends before that.
@@ -194,7 +193,7 @@ impl XdsClient {
 
     fn send(&mut self, kind: &str, request: DeltaDiscoveryRequest) {
         let (_, url) = TYPES.into_iter().find(|(name, _)| *name == kind).unwrap();
-        let request = DeltaDiscoveryRequest { type_url: url.into(), ..request };
+        let request = message!(DeltaDiscoveryRequest { type_url: url.into(), ..request });
         let (mut bytes, node) = (vec![0], if self.sends_node { &self.node[..] } else { &[] });
         bytes.put_u32((node.len() + request.encoded_len()) as u32);
         bytes.extend_from_slice(node);

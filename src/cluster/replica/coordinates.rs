@@ -122,7 +122,7 @@ mod tests {
         for (changes, expected) in steps {
             for &(name, height) in changes {
                 for catalog in
-                    [Some(&mut whole), Some(&mut part).filter(|_| name != "hidden")].into_iter().flatten()
+                    [Some(&mut whole), (name != "hidden").then_some(&mut part)].into_iter().flatten()
                 {
                     place(catalog, name, height.abs());
                     if height < 0. {

@@ -59,7 +59,7 @@ impl Freshness {
 
     pub fn set(&self, state: CatalogState) {
         let with_state = |bits: u8| Some(bits & !STATE_BITS | state as u8);
-        let _never_fails = self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, with_state);
+        let _never_fails = self.state.try_update(Ordering::AcqRel, Ordering::Acquire, with_state);
         self.changed.notify_waiters();
     }
 

@@ -389,8 +389,7 @@ impl Shared {
         let probe = async move {
             let _permit = permit;
             // An inherited server may drop queries with EDNS.
-            let marker =
-                Some(&shared.marker).filter(|_| !matches!(recursor.protocol, Protocol::Inherited { .. }));
+            let marker = (!matches!(recursor.protocol, Protocol::Inherited { .. })).then_some(&shared.marker);
             let query = transport::ask(&shared.connections, &recursor, &question, marker, timeout);
             if let Some(outcome) = shared.stop.run_until_cancelled(query).await {
                 let _response = shared.record_outcome(&recursor, outcome);

@@ -252,7 +252,7 @@ impl HttpsQueries {
         is_local: bool,
     ) -> Option<Vec<u8>> {
         let is_invalid_there = is_local && self.is_for_other_datacenter(message);
-        self.respond_for(message, client, Some(token).filter(|_| !is_invalid_there), Purpose::Client).await
+        self.respond_for(message, client, (!is_invalid_there).then_some(token), Purpose::Client).await
     }
 
     fn is_for_other_datacenter(&self, message: &[u8]) -> bool {

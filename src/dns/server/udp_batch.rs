@@ -208,7 +208,7 @@ pub fn exchange<T, S>(
         if stopping.load(Ordering::Acquire) {
             return;
         }
-        let mut buffers = packets.chunks_exact_mut(PACKET_STRIDE);
+        let mut buffers = packets.as_chunks_mut::<PACKET_STRIDE>().0.iter_mut();
         let mut slices: [[IoSliceMut; 1]; BATCH] = array::from_fn(|_| {
             [IoSliceMut::new(buffers.next().map_or(&mut [], |buffer| &mut buffer[..PACKET_BYTES_MAX]))]
         });

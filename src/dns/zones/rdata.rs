@@ -340,7 +340,7 @@ pub fn names_in(kind: u16, wire: &[u8]) -> Option<Vec<(usize, usize)>> {
             }
             Hex | Base64 => Some(rest.len()).filter(|length| *length > 0)?,
             Rest | Location => rest.len(),
-            Params => Some(rest.len()).filter(|_| svcb::is_valid(rest))?,
+            Params => svcb::is_valid(rest).then_some(rest.len())?,
         };
         at += length;
     }

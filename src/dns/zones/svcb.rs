@@ -40,8 +40,7 @@ pub fn read(tokens: &[Token], wire: &mut Vec<u8>) -> Result<(), SyntaxError> {
     params.sort_by_key(|(key, ..)| *key);
     let has = |key: u16| params.iter().any(|(other, ..)| *other == key);
     for (key, value, token) in &params {
-        let missing =
-            value.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]])).find(|key| !has(*key));
+        let missing = value.as_chunks().0.iter().map(|pair| u16::from_be_bytes(*pair)).find(|key| !has(*key));
         match *key {
             MANDATORY if missing.is_some() => return token.not("only parameters of this record"),
             NO_DEFAULT_ALPN if !has(ALPN) => return token.not("alpn in the same record"),

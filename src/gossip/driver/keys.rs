@@ -254,7 +254,7 @@ fn respond(to: Recipient, result: KeyringReply, own: &Text) -> Option<Step> {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("serializing to memory does not fail")
+    postcard::to_vec(value).expect("serializing to memory does not fail")
 }
 
 /// Loads the keyring of a pool from its file. If there is none, it is created with the configured key. With

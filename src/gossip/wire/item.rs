@@ -90,7 +90,7 @@ const RECORD_VARIANT: u8 = 0;
 
 impl Item {
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("serializing to memory does not fail")
+        postcard::to_vec(self).expect("serializing to memory does not fail")
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Item, Malformed> {

@@ -41,8 +41,8 @@ impl From<bytes::TryGetError> for Malformed {
     }
 }
 
-impl From<postcard::Error> for Malformed {
-    fn from(_: postcard::Error) -> Malformed {
+impl<Pop, Finalize> From<postcard::DeserializerError<Pop, Finalize>> for Malformed {
+    fn from(_: postcard::DeserializerError<Pop, Finalize>) -> Malformed {
         Malformed::Invalid
     }
 }

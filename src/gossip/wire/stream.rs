@@ -98,16 +98,14 @@ impl State {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
-    let bytes = vec![VERSION];
-    postcard::to_extend(message, bytes).expect("serializing to memory does not fail")
+    let mut bytes = vec![VERSION];
+    postcard::to_extend(message, &mut bytes).expect("serializing to memory does not fail");
+    bytes
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
     match bytes.split_first() {
-        Some((&VERSION, rest)) => match postcard::take_from_bytes::<T>(rest)? {
-            (message, []) => Ok(message),
-            _ => Err(Malformed::Invalid),
-        },
+        Some((&VERSION, rest)) => Ok(postcard::from_bytes_exact(rest)?),
         Some(_) => Err(Malformed::UnknownVersion),
         None => Err(Malformed::Invalid),
     }

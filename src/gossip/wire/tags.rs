@@ -57,7 +57,7 @@ mod tests {
             let tags = Arc::new([("dc".into(), "north".into()), ("id".into(), id.into())].into());
             Record { version: 1, name: id.into(), tags }
         });
-        let decoded: [Record; 2] = postcard::from_bytes(&postcard::to_allocvec(&records).unwrap()).unwrap();
+        let decoded: [Record; 2] = postcard::from_bytes(&postcard::to_vec(&records).unwrap()).unwrap();
         assert_eq!(decoded, records);
         assert!(Arc::ptr_eq(&decoded[0].tags["dc"], &decoded[1].tags["dc"]));
     }

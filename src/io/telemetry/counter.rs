@@ -83,7 +83,7 @@ impl Summary {
         let squares = mean as f64 * mean as f64 * count as f64;
         let add = |bits| Some((f64::from_bits(bits) + squares).to_bits());
         // The update cannot fail, because the closure always returns a value.
-        let _ignored = self.squares.fetch_update(Relaxed, Relaxed, add);
+        let _ignored = self.squares.try_update(Relaxed, Relaxed, add);
         // A new extreme is rare, and a read costs much less than an atomic update.
         if mean < self.min.load(Relaxed) {
             self.min.fetch_min(mean, Relaxed);

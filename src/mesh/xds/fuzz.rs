@@ -10,6 +10,7 @@ use super::{
     resources::{Resource, ResourceType},
     wire::{Decoder, Encoded, ErrorDetail, Request},
 };
+use lictor_io::message;
 
 /// Passes the input to a stream in small pieces. No request may cause more than one response of each type.
 pub fn requests(input: &[u8]) -> bool {
@@ -45,7 +46,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let stream = |kind: ResourceType| {
         let head = Request { type_url: kind.url().into(), ..Request::default() };
         let first = Request {
-            node: Node { id: "web-proxy".into(), ..Node::default() }.encode_to_vec().into(),
+            node: message!(Node { id: "web-proxy".into() }).encode_to_vec().into(),
             subscribe: vec!["a".into(), "b".into()],
             initial_versions: [("c".into(), "1f".into())].into(),
             ..head.clone()

@@ -16,6 +16,7 @@ use tonic::Status;
 
 use super::resources::{Resource, ResourceType};
 use lictor_catalog::Text;
+use lictor_io::message;
 
 /// Splits the body of a gRPC request into requests.
 #[derive(Default)]
@@ -231,13 +232,12 @@ impl Identity {
 impl Encoded {
     pub fn new(Resource { kind, name, bytes, endpoints }: Resource) -> Encoded {
         let version = digest(&SHA256, &bytes).as_ref().first_chunk().map_or(0, |it| u64::from_be_bytes(*it));
-        let resource = discovery::Resource {
+        let resource = message!(discovery::Resource {
             name: name.to_string(),
             version: format!("{version:016x}"),
-            resource: Some(Any { type_url: kind.url().into(), value: bytes.to_vec() }),
-            ..discovery::Resource::default()
-        };
-        let alone = DeltaDiscoveryResponse { resources: vec![resource], ..DeltaDiscoveryResponse::default() };
+            resource: Some(message!(Any { type_url: kind.url().into(), value: bytes.to_vec() })),
+        });
+        let alone = message!(DeltaDiscoveryResponse { resources: vec![resource] });
         Encoded { kind, name, version, endpoints, field: alone.encode_to_vec().into() }
     }
 
@@ -250,12 +250,11 @@ impl Encoded {
 impl Response {
     /// Returns the response as a gRPC message. In Protocol Buffers, joined messages are one message with all their fields.
     pub fn encode(&self) -> Bytes {
-        let head = DeltaDiscoveryResponse {
+        let head = message!(DeltaDiscoveryResponse {
             type_url: self.kind.url().into(),
             nonce: self.nonce.to_string(),
             removed_resources: self.removed.iter().map(ToString::to_string).collect(),
-            ..DeltaDiscoveryResponse::default()
-        };
+        });
         let head = head.encode_to_vec();
         let length = head.len() + self.resources.iter().map(|resource| resource.field.len()).sum::<usize>();
         let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
@@ -290,9 +289,12 @@ mod tests {
     #[test]
     fn first_request_needs_an_id_and_a_supported_version() {
         let decode = |id: &str, minor_number| {
-            let version = Some(SemanticVersion { major_number: 1, minor_number, patch: 0 });
-            let build = UserAgentVersionType::UserAgentBuildVersion(BuildVersion { version, metadata: None });
-            let node = Node { id: id.into(), user_agent_version_type: Some(build), ..Node::default() };
+            let version = Some(message!(SemanticVersion { major_number: 1, minor_number, patch: 0 }));
+            let build = UserAgentVersionType::UserAgentBuildVersion(message!(BuildVersion {
+                version,
+                metadata: None
+            }));
+            let node = message!(Node { id: id.into(), user_agent_version_type: Some(build) });
             let decoded = Identity::decode(node.encode_to_vec().into());
             decoded.map_or_else(|status| status.message().into(), |identity| identity.version.to_string())
         };
@@ -329,7 +331,7 @@ mod tests {
     fn proxy_is_known_after_a_limited_part_of_the_first_request() {
         // Returns the ID or the error, and the number of pieces of 16 KiB that were needed.
         let start = |node_bytes: usize, is_node_first: bool, rest_bytes: usize| {
-            let node = Node { id: "web".into(), cluster: "a".repeat(node_bytes), ..Node::default() };
+            let node = message!(Node { id: "web".into(), cluster: "a".repeat(node_bytes) });
             let node = Request { node: node.encode_to_vec().into(), ..Request::default() }.encode_to_vec();
             let rest = Request { nonce: "a".repeat(rest_bytes), ..Request::default() }.encode_to_vec();
             let message = if is_node_first { [node, rest] } else { [rest, node] }.concat();

@@ -104,8 +104,8 @@ impl Disk {
     /// Opens the log in `folder`. Creates it if it does not exist.
     pub fn open(folder: &Path) -> Result<(Disk, StoredState), DiskError> {
         let open = |path: &Path| {
-            let file = open_or_create(path, folder).map_err(|error| DiskError::Io(path.into(), error))?;
-            file::LogFile::new(file).map_err(|error| redb_error(path, error))
+            let file = open_or_create(path, folder).and_then(file::LogFile::new);
+            file.map_err(|error| DiskError::Io(path.into(), error))
         };
         let path = folder.join("log.redb");
         Self::open_with([open(&path)?, open(&path.with_extension("wal"))?], path, folder)
@@ -127,7 +127,7 @@ impl Disk {
             .create_with_backend(backend);
         let database = Arc::new(database.map_err(|error| redb_error(&path, error))?);
         let wal_path = path.with_extension("wal");
-        let has_wal = wal_backend.len().map_err(|error| DiskError::Io(wal_path.clone(), error))? > 0;
+        let has_wal = wal_backend.len().map_err(|error| DiskError::Io(wal_path.clone(), error.into()))? > 0;
         // A server must start on a full disk. The next transaction in the database then sets the mark.
         let has_space = FreeSpace::new(folder.into(), MARK_BYTES_MIN).level() == Space::Enough;
         let was_continued =

@@ -7,7 +7,7 @@
 use std::{io, path::Path};
 
 use bytes::Bytes;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -68,7 +68,7 @@ impl Wal {
         number: &mut u64,
         synced_number: u64,
     ) -> Result<(Wal, Update), DiskError> {
-        let io_error = |error| DiskError::Io(path.into(), error);
+        let io_error = |error: BackendError| DiskError::Io(path.into(), error.into());
         let mut bytes = vec![0; file.len().map_err(io_error)?.min(FILE_BYTES as u64) as usize];
         file.read(0, &mut bytes).map_err(io_error)?;
         let damaged = |fault| DiskError::Damaged(Damage { path: path.into(), fault });
@@ -85,7 +85,7 @@ impl Wal {
     }
 
     /// Writes these records and empty blocks after them. Later syncs then need no space, and change no metadata.
-    fn fill(&mut self, records: &[u8]) -> io::Result<()> {
+    fn fill(&mut self, records: &[u8]) -> Result<(), BackendError> {
         if !records.is_empty() {
             self.file.write(0, records)?;
         }

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Condvar, Mutex, MutexGuard},
 };
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 /// A simulated disk with two files: the database and the write-ahead file. Clones share the same state.
 #[derive(Clone, Debug, Default)]
@@ -129,20 +129,22 @@ impl File {
 }
 
 impl StorageBackend for OpenFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.state().files[self.1].current.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let state = self.0.state();
         let at = offset as usize;
-        let found =
-            state.files[self.1].current.get(at..at + out.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let found = state.files[self.1]
+            .current
+            .get(at..at + out.len())
+            .ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;
         out.copy_from_slice(found);
         Ok(())
     }
 
-    fn set_len(&self, length: u64) -> io::Result<()> {
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
         let mut state = self.0.state();
         state.check_power()?;
         state.files[self.1].check_space(length as usize)?;
@@ -152,7 +154,7 @@ impl StorageBackend for OpenFile {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut state = self.0.state();
         while state.syncs_wait && !state.is_power_off {
             state = self.0.0.1.wait(state).unwrap();
@@ -171,13 +173,15 @@ impl StorageBackend for OpenFile {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut state = self.0.state();
         state.check_power()?;
         let at = offset as usize;
         state.files[self.1].check_space(at + data.len())?;
-        let target =
-            state.files[self.1].current.get_mut(at..at + data.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let target = state.files[self.1]
+            .current
+            .get_mut(at..at + data.len())
+            .ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;
         target.copy_from_slice(data);
         state.files[self.1].unsynced.push((at, data.to_vec()));
         Ok(())

@@ -51,8 +51,11 @@ impl References {
                 // A visibility names a module, but does not depend on it.
                 ["pub", "(", ..] => rest.iter().position(|token| *token == ")").unwrap_or(1),
                 [first, ..] if is_name(first) => {
-                    let segments =
-                        rest[1..].chunks_exact(2).take_while(|pair| pair[0] == "::" && is_name(pair[1]));
+                    let segments = rest[1..]
+                        .as_chunks::<2>()
+                        .0
+                        .iter()
+                        .take_while(|pair| pair[0] == "::" && is_name(pair[1]));
                     let length = 1 + 2 * segments.count();
                     let is_member =
                         matches!(before, [.., "." | "::" | "fn"]) && !before.ends_with(&[".", "."]);

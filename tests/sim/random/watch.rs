@@ -112,7 +112,7 @@ impl Watch {
         })));
         let shared = watch.clone();
         thread::spawn(move || {
-            for tick in 0.. {
+            for tick in 0..=u64::MAX {
                 shared.tick(&places, tick % (QUERY_INTERVAL / TICK) == 0);
                 thread::park_timeout(Duration::from_millis(TICK));
             }

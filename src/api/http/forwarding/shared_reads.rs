@@ -293,7 +293,7 @@ mod tests {
             if reason.starts_with("left") {
                 drop(caller);
             } else {
-                test.respond(1, Ok("b"), Some(BODY_BYTES_MAX + 1).filter(|_| reason == "too large"));
+                test.respond(1, Ok("b"), (reason == "too large").then_some(BODY_BYTES_MAX + 1));
                 assert_eq!(caller.await.unwrap(), "b");
             }
             assert_eq!(test.calls_after(&mut waiter), calls + 1, "{reason}");

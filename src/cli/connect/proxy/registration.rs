@@ -164,7 +164,7 @@ impl Registration {
 
     /// Registers the proxy again whenever the agent has lost it. Does nothing without a registration.
     pub async fn keep(registration: Option<&Registration>, client: &Client) -> Infallible {
-        let Some(registration) = registration else { return pending().await };
+        let Some(registration) = registration else { pending::<!>().await };
         loop {
             sleep(KEEP_INTERVAL).await;
             let found = client.ok(agent_service(&registration.id, 0, WAIT)).await;

@@ -15,6 +15,7 @@ use serde_json::{Map, Value, json};
 
 use super::proto::{extension, field, inline, map_entry};
 use lictor_catalog::ProxySettings;
+use lictor_io::message;
 
 /// Numbers of fields in the messages of Envoy and of Protocol Buffers.
 const FILE_PATH: u32 = 1;
@@ -34,7 +35,7 @@ pub(super) fn of_traffic(proxy: &ProxySettings) -> Option<AccessLog> {
         _ if settings.text_format.is_empty() => field(FORMAT_JSON, &object(default_format().as_object()?)),
         _ => {
             let line = inline(&format!("{}\n", settings.text_format.trim_end_matches('\n')));
-            SubstitutionFormatString { format: Some(Format::TextFormatSource(line)), ..Default::default() }
+            message!(SubstitutionFormatString { format: Some(Format::TextFormatSource(line)) })
                 .encode_to_vec()
         }
     };
@@ -47,14 +48,18 @@ pub(super) fn of_traffic(proxy: &ProxySettings) -> Option<AccessLog> {
         _ => ("stream.v3.StdoutAccessLog", field(STREAM_FORMAT, &format)),
     };
     let config = ConfigType::TypedConfig(extension(&format!("access_loggers.{name}"), config));
-    Some(AccessLog { name: "access_log".into(), filter: None, config_type: Some(config) })
+    Some(message!(AccessLog { name: "access_log".into(), filter: None, config_type: Some(config) }))
 }
 
 /// Returns the log of the connections that a listener closes before a filter gets them, if it is enabled.
 pub(super) fn of_listener(proxy: &ProxySettings) -> Option<AccessLog> {
     let log = of_traffic(proxy).filter(|_| !proxy.access_logs.disable_listener_logs)?;
-    let without_route = FilterSpecifier::ResponseFlagFilter(ResponseFlagFilter { flags: vec!["NR".into()] });
-    Some(AccessLog { filter: Some(AccessLogFilter { filter_specifier: Some(without_route) }), ..log })
+    let without_route =
+        FilterSpecifier::ResponseFlagFilter(message!(ResponseFlagFilter { flags: vec!["NR".into()] }));
+    Some(message!(AccessLog {
+        filter: Some(message!(AccessLogFilter { filter_specifier: Some(without_route) })),
+        ..log
+    }))
 }
 
 fn default_format() -> Value {
@@ -97,5 +102,5 @@ fn value(json: &Value) -> Vec<u8> {
         Value::Bool(flag) => Kind::BoolValue(*flag),
         Value::Null => Kind::StringValue(String::new()),
     };
-    protobuf::Value { kind: Some(kind) }.encode_to_vec()
+    message!(protobuf::Value { kind: Some(kind) }).encode_to_vec()
 }

@@ -51,6 +51,7 @@ use lictor_catalog::{
     Text,
     config_entry::{LoadBalancer, Resolution, Target},
 };
+use lictor_io::message;
 
 /// The upstream for which clusters are added.
 pub(super) struct Clusters<'a> {
@@ -76,14 +77,13 @@ pub(crate) fn endpoints(name: &Text, endpoints: &[Endpoint]) -> Resource {
         let address = Address::Tcp(it.address.parse::<IpAddr>().ok()?, it.port).message();
         let (health_status, load_balancing_weight) =
             (HealthStatus::Healthy.into(), Some(count(it.weight.max(1))));
-        Some(LbEndpoint { health_status, load_balancing_weight, ..lb_endpoint(address) })
+        Some(message!(LbEndpoint { health_status, load_balancing_weight, ..lb_endpoint(address) }))
     };
-    let policy =
-        Policy { overprovisioning_factor: Some(count(OVERPROVISIONING_PERCENT)), ..Policy::default() };
-    let message = ClusterLoadAssignment {
+    let policy = message!(Policy { overprovisioning_factor: Some(count(OVERPROVISIONING_PERCENT)) });
+    let message = message!(ClusterLoadAssignment {
         policy: Some(policy),
         ..assignment(name, endpoints.iter().filter_map(convert).collect())
-    };
+    });
     Resource::new(ResourceType::Endpoints, name, message.encode_to_vec())
 }
 
@@ -109,23 +109,20 @@ pub(super) fn add_local(
         })),
     };
     let timeout = Config(&proxy.config.0).get("local_connect_timeout_ms").milliseconds();
-    let mut cluster = Cluster {
+    let mut cluster = message!(Cluster {
         name: name.into(),
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(kind.into())),
         connect_timeout: Some(duration(timeout.filter(|time| !time.is_zero()).unwrap_or(CONNECT_TIMEOUT))),
         load_assignment: Some(assignment(name, Vec::from_iter(address.map(lb_endpoint)))),
         typed_extension_protocol_options: protocol_options(protocol),
-        ..Cluster::default()
-    };
+    });
     if kind == DiscoveryType::StrictDns {
         cluster.dns_lookup_family = DnsLookupFamily::V4Preferred.into();
     }
     // Envoy's default of 1,024 would apply before the limit of the listener.
     if let Some(limit) = Config(&proxy.config.0).get("max_inbound_connections").positive() {
-        let thresholds =
-            Thresholds { max_connections: Some(count(limit.max(1024))), ..Thresholds::default() };
-        cluster.circuit_breakers =
-            Some(CircuitBreakers { thresholds: vec![thresholds], ..Default::default() });
+        let thresholds = message!(Thresholds { max_connections: Some(count(limit.max(1024))) });
+        cluster.circuit_breakers = Some(message!(CircuitBreakers { thresholds: vec![thresholds] }));
     }
     output.add(Resource::new(ResourceType::Cluster, name, cluster.encode_to_vec()));
 }
@@ -140,15 +137,14 @@ impl Clusters<'_> {
             return clusters.remove(0);
         }
         let name = format!("failover~{}", self.target_name(&resolution.target));
-        let typed_config = Some(pack_any(ClusterConfig { clusters }));
-        let aggregate = CustomClusterType { name: "envoy.clusters.aggregate".into(), typed_config };
-        let cluster = Cluster {
+        let typed_config = Some(pack_any(message!(ClusterConfig { clusters })));
+        let aggregate = message!(CustomClusterType { name: "envoy.clusters.aggregate".into(), typed_config });
+        let cluster = message!(Cluster {
             name,
             cluster_discovery_type: Some(ClusterDiscoveryType::ClusterType(aggregate)),
             lb_policy: LbPolicy::ClusterProvided.into(),
             common_lb_config: panic_threshold(),
-            ..Cluster::default()
-        };
+        });
         self.add(cluster, None, output)
     }
 
@@ -195,21 +191,20 @@ impl Clusters<'_> {
         timeout: Option<Duration>,
         protocol: Protocol,
     ) -> Cluster {
-        Cluster {
+        message!(Cluster {
             name: name.into(),
             cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds.into())),
-            eds_cluster_config: Some(EdsClusterConfig {
+            eds_cluster_config: Some(message!(EdsClusterConfig {
                 eds_config: same_stream(),
                 service_name: name.into(),
-            }),
+            })),
             connect_timeout: Some(duration(timeout.unwrap_or(CONNECT_TIMEOUT))),
             transport_socket: Some(tls::client(self.input, uri, sni)),
             typed_extension_protocol_options: protocol_options(protocol),
             common_lb_config: panic_threshold(),
             circuit_breakers: limits(self.config.get("limits")),
             outlier_detection: Some(outlier_detection(self.config.get("passive_health_check"))),
-            ..Cluster::default()
-        }
+        })
     }
 
     /// Adds a cluster, and returns its name. Upstreams share a cluster only if they have the same settings for it.
@@ -227,20 +222,21 @@ impl Clusters<'_> {
 }
 
 fn lb_endpoint(address: base::Address) -> LbEndpoint {
-    let endpoint = endpoint::Endpoint { address: Some(address), ..Default::default() };
-    LbEndpoint { host_identifier: Some(HostIdentifier::Endpoint(endpoint)), ..LbEndpoint::default() }
+    let endpoint = message!(endpoint::Endpoint { address: Some(address) });
+    message!(LbEndpoint { host_identifier: Some(HostIdentifier::Endpoint(endpoint)) })
 }
 
 fn assignment(name: &str, lb_endpoints: Vec<LbEndpoint>) -> ClusterLoadAssignment {
-    let endpoints = vec![LocalityLbEndpoints { lb_endpoints, ..LocalityLbEndpoints::default() }];
-    ClusterLoadAssignment { cluster_name: name.into(), endpoints, ..ClusterLoadAssignment::default() }
+    let endpoints = vec![message!(LocalityLbEndpoints { lb_endpoints })];
+    message!(ClusterLoadAssignment { cluster_name: name.into(), endpoints })
 }
 
 fn protocol_options(protocol: Protocol) -> HashMap<String, Any> {
     let http2 = || {
         let protocol_config = Some(ProtocolConfig::Http2ProtocolOptions(Http2ProtocolOptions::default()));
-        let explicit = UpstreamProtocolOptions::ExplicitHttpConfig(ExplicitHttpConfig { protocol_config });
-        let options = HttpProtocolOptions { upstream_protocol_options: Some(explicit), ..Default::default() };
+        let explicit =
+            UpstreamProtocolOptions::ExplicitHttpConfig(message!(ExplicitHttpConfig { protocol_config }));
+        let options = message!(HttpProtocolOptions { upstream_protocol_options: Some(explicit) });
         ("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".to_string(), pack_any(options))
     };
     protocol.uses_http2().then(http2).into_iter().collect()
@@ -248,46 +244,40 @@ fn protocol_options(protocol: Protocol) -> HashMap<String, Any> {
 
 /// Lets Envoy use ejected endpoints when no others are left. It never gets endpoints with a critical check.
 fn panic_threshold() -> Option<CommonLbConfig> {
-    Some(CommonLbConfig {
-        healthy_panic_threshold: Some(Percent { value: 1.0 }),
-        ..CommonLbConfig::default()
-    })
+    Some(message!(CommonLbConfig { healthy_panic_threshold: Some(message!(Percent { value: 1.0 })) }))
 }
 
 fn limits(limits: Config) -> Option<CircuitBreakers> {
     let limit = |key| limits.get(key).positive().map(count);
-    let thresholds = Thresholds {
+    let thresholds = message!(Thresholds {
         max_connections: limit("max_connections"),
         max_pending_requests: limit("max_pending_requests"),
         max_requests: limit("max_concurrent_requests"),
-        ..Thresholds::default()
-    };
-    limits.is_set().then(|| CircuitBreakers { thresholds: vec![thresholds], ..CircuitBreakers::default() })
+    });
+    limits.is_set().then(|| message!(CircuitBreakers { thresholds: vec![thresholds] }))
 }
 
 /// Returns the rules for ejecting endpoints. By default, all that cannot be reached are ejected, so that failover also
 /// works while the catalog still lists them.
 fn outlier_detection(check: Config) -> OutlierDetection {
     if !check.is_set() {
-        return OutlierDetection {
+        return message!(OutlierDetection {
             split_external_local_origin_errors: true,
             enforcing_consecutive_5xx: Some(count(0)),
             enforcing_success_rate: Some(count(0)),
             enforcing_local_origin_success_rate: Some(count(0)),
             max_ejection_percent: Some(count(100)),
             base_ejection_time: Some(duration(EJECTION_TIME)),
-            ..OutlierDetection::default()
-        };
+        });
     }
     let percent = |key| check.get(key).number().map(|percent| count(percent.min(100)));
-    OutlierDetection {
+    message!(OutlierDetection {
         interval: check.get("interval").duration().map(duration),
         consecutive_5xx: check.get("max_failures").positive().map(count),
         enforcing_consecutive_5xx: percent("enforcing_consecutive_5xx"),
         max_ejection_percent: percent("max_ejection_percent"),
         base_ejection_time: check.get("base_ejection_time").duration().map(duration),
-        ..OutlierDetection::default()
-    }
+    })
 }
 
 fn balancing(balancer: &LoadBalancer) -> (LbPolicy, Option<LbConfig>) {
@@ -296,20 +286,19 @@ fn balancing(balancer: &LoadBalancer) -> (LbPolicy, Option<LbConfig>) {
         "maglev" => (LbPolicy::Maglev, None),
         "least_request" => {
             let choices = balancer.least_request_config.as_ref().map(|it| count(it.choice_count.max(2)));
-            let config = LeastRequestLbConfig { choice_count: choices, ..LeastRequestLbConfig::default() };
+            let config = message!(LeastRequestLbConfig { choice_count: choices });
             (LbPolicy::LeastRequest, Some(LbConfig::LeastRequestLbConfig(config)))
         }
         "ring_hash" => {
             let ring = balancer.ring_hash_config.clone().unwrap_or_default();
             let or = |size: u64, default| if size == 0 { default } else { size };
             let max = or(ring.maximum_ring_size, RING_SIZE_MAX).min(RING_SIZE_MAX);
-            let config = RingHashLbConfig {
-                minimum_ring_size: Some(UInt64Value {
+            let config = message!(RingHashLbConfig {
+                minimum_ring_size: Some(message!(UInt64Value {
                     value: or(ring.minimum_ring_size, RING_SIZE_DEFAULT).min(max),
-                }),
-                maximum_ring_size: Some(UInt64Value { value: max }),
-                ..RingHashLbConfig::default()
-            };
+                })),
+                maximum_ring_size: Some(message!(UInt64Value { value: max })),
+            });
             (LbPolicy::RingHash, Some(LbConfig::RingHashLbConfig(config)))
         }
         _ => (LbPolicy::RoundRobin, None),

@@ -16,6 +16,7 @@ use super::{
     proto::{header_matcher, regex, text_matcher},
 };
 use lictor_catalog::config_entry::{HeaderCondition, RequestMatch, is_header_name};
+use lictor_io::message;
 
 /// Matches the paths that some servers divide differently: with an empty segment, a parameter, or an escaped slash,
 /// backslash or semicolon. Envoy has already removed dot segments, and decoded letters and digits.
@@ -45,7 +46,7 @@ pub(super) fn all_of(mut rules: Vec<Permission>) -> Permission {
     match rules.len() {
         0 => rule(Rule::Any(true)),
         1 => rules.remove(0),
-        _ => rule(Rule::AndRules(Set { rules })),
+        _ => rule(Rule::AndRules(message!(Set { rules }))),
     }
 }
 
@@ -53,7 +54,7 @@ pub(super) fn any_of(mut rules: Vec<Permission>) -> Permission {
     match rules.len() {
         0 => not(rule(Rule::Any(true))),
         1 => rules.remove(0),
-        _ => rule(Rule::OrRules(Set { rules })),
+        _ => rule(Rule::OrRules(message!(Set { rules }))),
     }
 }
 
@@ -227,9 +228,9 @@ fn ambiguous_path() -> Permission {
 
 /// Returns a condition for the path without its query.
 fn path_rule(pattern: MatchPattern) -> Permission {
-    rule(Rule::UrlPath(PathMatcher { rule: Some(path_matcher::Rule::Path(text_matcher(pattern))) }))
+    rule(Rule::UrlPath(message!(PathMatcher { rule: Some(path_matcher::Rule::Path(text_matcher(pattern))) })))
 }
 
 fn rule(rule: Rule) -> Permission {
-    Permission { rule: Some(rule) }
+    message!(Permission { rule: Some(rule) })
 }

@@ -18,6 +18,7 @@ use super::{
     proto::{regex, text_matcher},
 };
 use lictor_cluster::pki::SpiffeId;
+use lictor_io::message;
 
 /// Some services of the own trust domain. Client agents and other trust domains are never among them.
 pub(super) enum Services<'a> {
@@ -31,14 +32,16 @@ const NAMES_PER_EXPRESSION: usize = 16;
 impl Services<'_> {
     /// Returns the condition for a filter that checks access.
     pub fn principal(&self, trust_domain: &str) -> Principal {
-        let of = |identifier| Principal { identifier: Some(identifier) };
+        let of = |identifier| message!(Principal { identifier: Some(identifier) });
         let uri = |pattern| {
-            of(Identifier::Authenticated(Authenticated { principal_name: Some(text_matcher(pattern)) }))
+            of(Identifier::Authenticated(message!(Authenticated {
+                principal_name: Some(text_matcher(pattern))
+            })))
         };
         let named = |names: &[&str]| {
             let ids =
                 encoded(names).into_iter().map(|name| uri(MatchPattern::Suffix(format!("/svc/{name}"))));
-            of(Identifier::OrIds(Set { ids: ids.collect() }))
+            of(Identifier::OrIds(message!(Set { ids: ids.collect() })))
         };
         let not = |principal| of(Identifier::NotId(Box::new(principal)));
         let is_service = uri(MatchPattern::Prefix(prefix(trust_domain)));
@@ -48,7 +51,7 @@ impl Services<'_> {
             Services::Only(names) => named(names),
             Services::Except(names) => not(named(names)),
         };
-        of(Identifier::AndIds(Set { ids: vec![is_service, condition] }))
+        of(Identifier::AndIds(message!(Set { ids: vec![is_service, condition] })))
     }
 
     /// Returns patterns for the TLS handshake, one of which a URI must match. There is at least one, because Envoy

@@ -42,6 +42,7 @@ use super::{
     tls,
     unsupported::restriction,
 };
+use lictor_io::message;
 
 const PUBLIC: &str = "public_listener";
 const LOCAL_APP: &str = "local_app";
@@ -85,7 +86,7 @@ fn add_public_listener(input: &Input, output: &mut Output) -> Result<(), String>
     let mut filters = Vec::from_iter(config.get("max_inbound_connections").positive().map(connection_limit));
     let clients = if protocol == Protocol::Tcp {
         let idle_timeout = config.get("local_idle_timeout_ms").milliseconds().map(duration);
-        let proxy = TcpProxy { stat_prefix: PUBLIC.into(), idle_timeout, ..TcpProxy::default() };
+        let proxy = message!(TcpProxy { stat_prefix: PUBLIC.into(), idle_timeout });
         filters.push(filter(intentions::NETWORK_FILTER, intentions::for_connections(input)));
         filters.push(tcp_proxy(input, ClusterSpecifier::Cluster(LOCAL_APP.into()), proxy));
         // The filter decides only when the client sends data. Until then, it would get what the service sends.
@@ -95,12 +96,11 @@ fn add_public_listener(input: &Input, output: &mut Output) -> Result<(), String>
         Services::Except(Vec::new())
     };
     let handshake_timeout = config.get("handshake_timeout_ms").milliseconds().filter(|time| !time.is_zero());
-    let chain = FilterChain {
+    let chain = message!(FilterChain {
         filters,
         transport_socket: Some(tls::server(input, &clients, protocol)),
         transport_socket_connect_timeout: Some(duration(handshake_timeout.unwrap_or(HANDSHAKE_TIMEOUT))),
-        ..FilterChain::default()
-    };
+    });
     let balance = config.get("balance_inbound_connections");
     Port { name: PUBLIC, address, direction: TrafficDirection::Inbound, balance }.add(input, chain, output);
     Ok(())
@@ -108,26 +108,25 @@ fn add_public_listener(input: &Input, output: &mut Output) -> Result<(), String>
 
 /// Returns the filter that checks each request against the intentions.
 fn request_filter(input: &Input, protocol: Protocol, output: &mut Output) -> Filter {
-    let host = VirtualHost {
+    let host = message!(VirtualHost {
         name: format!("{PUBLIC}:{}", label(&input.proxy.destination_service_name)),
         routes: vec![local_route(input, PathSpecifier::Prefix("/".into()), LOCAL_APP.into())],
         typed_per_filter_config: [(intentions::HTTP_FILTER.into(), intentions::for_requests(input, output))]
             .into(),
-        ..VirtualHost::default()
-    };
-    let mut manager = HttpConnectionManager {
+    });
+    let mut manager = message!(HttpConnectionManager {
         http_filters: vec![http_filter(intentions::HTTP_FILTER, intentions::deny_requests())],
         // The intentions and the service see the same path (RFC 3986 §6). Repeated and escaped slashes are kept, because
         // some services need them. The conditions for paths deal with them.
         normalize_path: flag(true),
         path_with_escaped_slashes_action: PathWithEscapedSlashesAction::KeepUnchanged.into(),
         ..mesh_requests(input, PUBLIC.into(), protocol, output)
-    };
+    });
     if !input.sanitizes_client_cert {
         // What the client has sent in this header is removed, because the service trusts it.
         manager.forward_client_cert_details = ForwardClientCertDetails::SanitizeSet.into();
         manager.set_current_client_cert_details =
-            Some(SetCurrentClientCertDetails { cert: true, chain: true, uri: true, ..Default::default() });
+            Some(message!(SetCurrentClientCertDetails { cert: true, chain: true, uri: true }));
     }
     http_proxy(input, host, manager, output)
 }
@@ -140,10 +139,9 @@ fn add_exposed_listener(
     output: &mut Output,
 ) -> Result<(), String> {
     let (address, name) = (bind_address(input, port)?, "exposed_path");
-    let host = VirtualHost { name: format!("{name}:{port}"), routes, ..VirtualHost::default() };
-    let manager = HttpConnectionManager { stat_prefix: format!("{name}_{port}"), ..Default::default() };
-    let chain =
-        FilterChain { filters: vec![http_proxy(input, host, manager, output)], ..FilterChain::default() };
+    let host = message!(VirtualHost { name: format!("{name}:{port}"), routes });
+    let manager = message!(HttpConnectionManager { stat_prefix: format!("{name}_{port}") });
+    let chain = message!(FilterChain { filters: vec![http_proxy(input, host, manager, output)] });
     let balance = Config(&Value::Null);
     Port { name, address, direction: TrafficDirection::Inbound, balance }.add(input, chain, output);
     Ok(())
@@ -162,21 +160,19 @@ fn bind_address(input: &Input, port: u16) -> Result<Address<'static>, String> {
 /// Returns a route to the service. By default, it has no timeout, so that the one of the client's proxy decides.
 fn local_route(input: &Input, path: PathSpecifier, cluster: String) -> Route {
     let config = Config(&input.proxy.config.0);
-    let action = RouteAction {
+    let action = message!(RouteAction {
         cluster_specifier: Some(route_action::ClusterSpecifier::Cluster(cluster)),
         timeout: Some(duration(config.get("local_request_timeout_ms").milliseconds().unwrap_or_default())),
         idle_timeout: config.get("local_idle_timeout_ms").milliseconds().map(duration),
-        ..RouteAction::default()
-    };
-    let condition = RouteMatch { path_specifier: Some(path), ..RouteMatch::default() };
-    Route { r#match: Some(condition), action: Some(Action::Route(action)), ..Route::default() }
+    });
+    let condition = message!(RouteMatch { path_specifier: Some(path) });
+    message!(Route { r#match: Some(condition), action: Some(Action::Route(action)) })
 }
 
 fn connection_limit(connections_max: u32) -> Filter {
-    let limit = ConnectionLimit {
+    let limit = message!(ConnectionLimit {
         stat_prefix: "inbound_connection_limit".into(),
-        max_connections: Some(UInt64Value { value: connections_max.into() }),
-        ..ConnectionLimit::default()
-    };
+        max_connections: Some(message!(UInt64Value { value: connections_max.into() })),
+    });
     filter("envoy.filters.network.connection_limit", pack_any(limit))
 }

@@ -16,6 +16,7 @@ use super::{
     proto::{extension, field, map_entry},
 };
 use lictor_catalog::config_entry::{Action, Intention, IntentionList, Permission, WILDCARD};
+use lictor_io::message;
 
 pub(super) const NETWORK_FILTER: &str = "envoy.filters.network.rbac";
 pub(super) const HTTP_FILTER: &str = "envoy.filters.http.rbac";
@@ -71,7 +72,7 @@ fn connection_policy(input: &Input) -> Vec<u8> {
 
 fn policy(name: &str, services: &Services, allowed: Condition, input: &Input) -> Vec<u8> {
     let principals = vec![services.principal(&input.roots.trust_domain)];
-    let policy = Policy { permissions: vec![allowed], principals, ..Policy::default() };
+    let policy = message!(Policy { permissions: vec![allowed], principals });
     map_entry(RULES_POLICIES, name, &policy.encode_to_vec())
 }
 
@@ -134,7 +135,8 @@ mod tests {
     #[test]
     fn first_matching_permission_decides_in_all_lists_of_seven() {
         for denying in 0..128_u32 {
-            let item = |at| (denying >> at & 1 == 1, Condition { rule: Some(Rule::DestinationPort(at)) });
+            let item =
+                |at| (denying >> at & 1 == 1, message!(Condition { rule: Some(Rule::DestinationPort(at)) }));
             let condition = first_match(&(0..7).map(item).collect::<Vec<_>>());
             for matching in 0..128_u32 {
                 let expected = matching != 0 && denying >> matching.trailing_zeros() & 1 == 0;

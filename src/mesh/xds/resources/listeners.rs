@@ -37,6 +37,7 @@ use super::{
     proto::{Address, extension, flag, same_stream},
     tracing,
 };
+use lictor_io::message;
 
 /// Where a listener accepts connections.
 pub(super) struct Port<'a> {
@@ -56,9 +57,10 @@ impl Port<'_> {
             return output
                 .warn(format!("the listener {name:?} is left out, because another one has its address"));
         }
-        let exact =
-            ConnectionBalanceConfig { balance_type: Some(BalanceType::ExactBalance(ExactBalance {})) };
-        let listener = Listener {
+        let exact = message!(ConnectionBalanceConfig {
+            balance_type: Some(BalanceType::ExactBalance(message!(ExactBalance {})))
+        });
+        let listener = message!(Listener {
             name,
             address: Some(self.address.message()),
             traffic_direction: self.direction.into(),
@@ -67,19 +69,18 @@ impl Port<'_> {
             enable_reuse_port: flag(false),
             connection_balance_config: (self.balance.text() == "exact_balance").then_some(exact),
             access_log: Vec::from_iter(access_log::of_listener(input.proxy)),
-            ..Listener::default()
-        };
+        });
         output.add(Resource::new(ResourceType::Listener, &listener.name, listener.encode_to_vec()));
     }
 }
 
 pub(super) fn filter(name: &str, config: Any) -> Filter {
-    Filter { name: name.into(), config_type: Some(filter::ConfigType::TypedConfig(config)) }
+    message!(Filter { name: name.into(), config_type: Some(filter::ConfigType::TypedConfig(config)) })
 }
 
 pub(super) fn http_filter(name: &str, config: Any) -> HttpFilter {
     let config_type = Some(http_filter::ConfigType::TypedConfig(config));
-    HttpFilter { name: name.into(), config_type, ..HttpFilter::default() }
+    message!(HttpFilter { name: name.into(), config_type })
 }
 
 /// Completes the filter that passes connections to clusters.
@@ -97,13 +98,12 @@ pub(super) fn mesh_requests(
     output: &mut Output,
 ) -> HttpConnectionManager {
     // Without filters of its own, an upgrade passes the same ones as other requests, including that for intentions.
-    let websocket = UpgradeConfig { upgrade_type: "websocket".into(), ..UpgradeConfig::default() };
-    HttpConnectionManager {
+    let websocket = message!(UpgradeConfig { upgrade_type: "websocket".into() });
+    message!(HttpConnectionManager {
         stat_prefix,
         upgrade_configs: Vec::from_iter((protocol == Protocol::Http).then_some(websocket)),
         tracing: tracing::settings(input.proxy, output),
-        ..HttpConnectionManager::default()
-    }
+    })
 }
 
 /// Completes the filter that reads requests, and adds its routes. They get the name of `host`.
@@ -114,10 +114,9 @@ pub(super) fn http_proxy(
     output: &mut Output,
 ) -> Filter {
     host.domains = vec!["*".into()];
-    let routes =
-        RouteConfiguration { name: host.name.clone(), virtual_hosts: vec![host], ..Default::default() };
+    let routes = message!(RouteConfiguration { name: host.name.clone(), virtual_hosts: vec![host] });
     output.add(Resource::new(ResourceType::Route, &routes.name, routes.encode_to_vec()));
-    let rds = Rds { config_source: same_stream(), route_config_name: routes.name };
+    let rds = message!(Rds { config_source: same_stream(), route_config_name: routes.name });
     manager.route_specifier = Some(RouteSpecifier::Rds(rds));
     let router = extension("filters.http.router.v3.Router", Vec::new());
     manager.http_filters.push(http_filter("envoy.filters.http.router", router));

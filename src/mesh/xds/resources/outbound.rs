@@ -22,6 +22,7 @@ use super::{
     routes,
 };
 use lictor_catalog::{ProxyUpstream, config_entry::Next};
+use lictor_io::message;
 
 /// Number of endpoints that Envoy tries for one TCP connection.
 const CONNECT_ATTEMPTS: u32 = 3;
@@ -72,24 +73,23 @@ fn try_add(
     };
     let filter = match traffic {
         Traffic::Connections(clusters, hashes_source) => {
-            let by_source = HashPolicy { policy_specifier: Some(PolicySpecifier::SourceIp(SourceIp {})) };
-            let proxy = TcpProxy {
+            let by_source = message!(HashPolicy {
+                policy_specifier: Some(PolicySpecifier::SourceIp(message!(SourceIp {})))
+            });
+            let proxy = message!(TcpProxy {
                 stat_prefix,
                 max_connect_attempts: Some(count(CONNECT_ATTEMPTS)),
                 hash_policy: Vec::from_iter(hashes_source.then_some(by_source)),
-                ..TcpProxy::default()
-            };
+            });
             tcp_proxy(input, clusters, proxy)
         }
         Traffic::Requests(host, protocol) => {
             let manager = mesh_requests(input, stat_prefix, protocol, output);
-            http_proxy(input, VirtualHost { name: id.clone(), ..host }, manager, output)
+            http_proxy(input, message!(VirtualHost { name: id.clone(), ..host }), manager, output)
         }
     };
-    let (chain, balance) = (
-        FilterChain { filters: vec![filter], ..FilterChain::default() },
-        config.get("balance_outbound_connections"),
-    );
+    let (chain, balance) =
+        (message!(FilterChain { filters: vec![filter] }), config.get("balance_outbound_connections"));
     Port { name: &id, address, direction: TrafficDirection::Outbound, balance }.add(input, chain, output);
     Ok(())
 }
@@ -119,15 +119,17 @@ fn connections(next: &Next, clusters: &Clusters, output: &mut Output) -> Traffic
     let splits: Vec<_> = next.splits().into_iter().filter(|(weight, _)| weight.0 > 0).collect();
     let balancers = splits.iter().filter_map(|(_, resolution)| resolution.load_balancer.as_ref());
     let hashes_source = balancers.flat_map(|it| &it.hash_policies).any(|policy| policy.source_ip);
-    let weighted = splits.iter().map(|(weight, resolution)| ClusterWeight {
-        name: clusters.add_resolution(resolution, output),
-        weight: weight.0,
-        metadata_match: None,
+    let weighted = splits.iter().map(|(weight, resolution)| {
+        message!(ClusterWeight {
+            name: clusters.add_resolution(resolution, output),
+            weight: weight.0,
+            metadata_match: None,
+        })
     });
     let mut clusters: Vec<ClusterWeight> = weighted.collect();
     let specifier = match clusters.len() {
         1 => ClusterSpecifier::Cluster(clusters.remove(0).name),
-        _ => ClusterSpecifier::WeightedClusters(WeightedCluster { clusters }),
+        _ => ClusterSpecifier::WeightedClusters(message!(WeightedCluster { clusters })),
     };
     Traffic::Connections(specifier, hashes_source)
 }

@@ -19,6 +19,7 @@ use envoy_types::pb::{
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use lictor_catalog::config_entry::Span;
+use lictor_io::message;
 
 /// An address at which Envoy listens, or to which it connects.
 #[derive(Clone, Copy)]
@@ -61,9 +62,9 @@ impl<'a> Address<'a> {
     pub fn message(self) -> base::Address {
         match self {
             Address::Tcp(ip, port) => socket_address(ip.to_string(), port),
-            Address::Unix(path, mode) => base::Address {
-                address: Some(base::address::Address::Pipe(Pipe { path: path.into(), mode })),
-            },
+            Address::Unix(path, mode) => message!(base::Address {
+                address: Some(base::address::Address::Pipe(message!(Pipe { path: path.into(), mode }))),
+            }),
         }
     }
 }
@@ -79,37 +80,36 @@ impl fmt::Display for Address<'_> {
 
 pub(super) fn socket_address(address: String, port: u16) -> base::Address {
     let port_specifier = Some(PortSpecifier::PortValue(port.into()));
-    let address = SocketAddress { address, port_specifier, ..SocketAddress::default() };
-    base::Address { address: Some(base::address::Address::SocketAddress(address)) }
+    let address = message!(SocketAddress { address, port_specifier });
+    message!(base::Address { address: Some(base::address::Address::SocketAddress(address)) })
 }
 
 /// Returns the source of resources that come over the same stream. Envoy waits for them without a timeout, so that it
 /// never uses a part of a configuration.
 pub(super) fn same_stream() -> Option<ConfigSource> {
-    Some(ConfigSource {
-        config_source_specifier: Some(ConfigSourceSpecifier::Ads(AggregatedConfigSource {})),
+    Some(message!(ConfigSource {
+        config_source_specifier: Some(ConfigSourceSpecifier::Ads(message!(AggregatedConfigSource {}))),
         initial_fetch_timeout: Some(duration(Duration::ZERO)),
         resource_api_version: ApiVersion::V3.into(),
-        ..ConfigSource::default()
-    })
+    }))
 }
 
 pub(super) fn inline(text: &str) -> DataSource {
-    DataSource { specifier: Some(Specifier::InlineString(text.into())), ..DataSource::default() }
+    message!(DataSource { specifier: Some(Specifier::InlineString(text.into())) })
 }
 
 pub(super) fn flag(value: bool) -> Option<BoolValue> {
-    Some(BoolValue { value })
+    Some(message!(BoolValue { value }))
 }
 
 pub(super) fn count(value: u32) -> UInt32Value {
-    UInt32Value { value }
+    message!(UInt32Value { value })
 }
 
 /// Converts a duration. A positive one has at least 1 ms, because Envoy rounds down and takes 0 for no limit.
 pub(super) fn duration(time: Duration) -> protobuf::Duration {
     let time = if time.is_zero() { time } else { time.clamp(Duration::from_millis(1), DURATION_MAX) };
-    protobuf::Duration { seconds: time.as_secs() as i64, nanos: time.subsec_nanos() as i32 }
+    message!(protobuf::Duration { seconds: time.as_secs() as i64, nanos: time.subsec_nanos() as i32 })
 }
 
 /// Returns the duration of a config entry, if it is set.
@@ -118,12 +118,12 @@ pub(super) fn positive(span: Span) -> Option<Duration> {
 }
 
 pub(super) fn text_matcher(pattern: MatchPattern) -> StringMatcher {
-    StringMatcher { ignore_case: false, match_pattern: Some(pattern) }
+    message!(StringMatcher { ignore_case: false, match_pattern: Some(pattern) })
 }
 
 /// Returns the matcher for an expression in the syntax of RE2. It must match the whole text.
 pub(super) fn regex(regex: String) -> RegexMatcher {
-    RegexMatcher { regex, ..RegexMatcher::default() }
+    message!(RegexMatcher { regex })
 }
 
 /// Returns the condition that a header is present, and that its value matches if there is a pattern.
@@ -132,11 +132,7 @@ pub(super) fn header_matcher(name: &str, pattern: Option<MatchPattern>) -> Resul
         Some(pattern) => HeaderMatchSpecifier::StringMatch(text_matcher(pattern)),
         None => HeaderMatchSpecifier::PresentMatch(true),
     };
-    Ok(HeaderMatcher {
-        name: header_name(name)?,
-        header_match_specifier: Some(specifier),
-        ..HeaderMatcher::default()
-    })
+    Ok(message!(HeaderMatcher { name: header_name(name)?, header_match_specifier: Some(specifier) }))
 }
 
 /// Returns the name under which Envoy has a header of a request.
@@ -175,7 +171,7 @@ pub(super) fn map_entry(number: u32, key: &str, value: &[u8]) -> Vec<u8> {
 
 /// Wraps an encoded message. `name` is its type below `envoy.extensions`.
 pub(super) fn extension(name: &str, value: Vec<u8>) -> Any {
-    Any { type_url: format!("type.googleapis.com/envoy.extensions.{name}"), value }
+    message!(Any { type_url: format!("type.googleapis.com/envoy.extensions.{name}"), value })
 }
 
 /// Returns a text for the name of a resource. Different texts stay different, and contain no separators.

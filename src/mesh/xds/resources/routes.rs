@@ -35,6 +35,7 @@ use super::{
 use lictor_catalog::config_entry::{
     self, Chain, HeaderChanges, HttpMatch, Next, RouteDestination, Share, Span,
 };
+use lictor_io::message;
 
 /// The changes to the headers of requests or responses, in Envoy's form.
 #[derive(Default)]
@@ -71,20 +72,18 @@ pub(super) fn of_chain(chain: &Chain, clusters: &Clusters, output: &mut Output) 
             }
         }
     }
-    VirtualHost { routes, ..VirtualHost::default() }
+    message!(VirtualHost { routes })
 }
 
 /// Returns one route for all requests.
 pub(super) fn to_cluster(name: String, protocol: Protocol) -> VirtualHost {
-    let action = RouteAction {
+    let action = message!(RouteAction {
         cluster_specifier: Some(ClusterSpecifier::Cluster(name)),
         timeout: default_timeout(protocol).map(duration),
-        ..RouteAction::default()
-    };
-    let condition =
-        RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".into())), ..RouteMatch::default() };
-    let route = Route { r#match: Some(condition), action: Some(Action::Route(action)), ..Route::default() };
-    VirtualHost { routes: vec![route], ..VirtualHost::default() }
+    });
+    let condition = message!(RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".into())) });
+    let route = message!(Route { r#match: Some(condition), action: Some(Action::Route(action)) });
+    message!(VirtualHost { routes: vec![route] })
 }
 
 fn route(
@@ -112,10 +111,10 @@ fn route(
         Next::Split(_, shares) => {
             let shares = shares.iter().filter(|share| share.weight.0 > 0);
             let clusters = shares.map(|it| share(it, clusters, output)).collect::<Result<_, _>>()?;
-            ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, ..WeightedCluster::default() })
+            ClusterSpecifier::WeightedClusters(message!(WeightedCluster { clusters }))
         }
     };
-    let action = RouteAction {
+    let action = message!(RouteAction {
         cluster_specifier: Some(cluster_specifier),
         prefix_rewrite: destination.prefix_rewrite.to_string(),
         host_rewrite_specifier: request.host.map(HostRewriteSpecifier::HostRewriteLiteral),
@@ -123,17 +122,15 @@ fn route(
         idle_timeout: positive(destination.idle_timeout).map(duration),
         retry_policy: retry_policy(&destination),
         hash_policy,
-        ..RouteAction::default()
-    };
-    Ok(Route {
+    });
+    Ok(message!(Route {
         r#match: Some(condition),
         action: Some(Action::Route(action)),
         request_headers_to_add: request.add,
         request_headers_to_remove: request.remove,
         response_headers_to_add: response.add,
         response_headers_to_remove: response.remove,
-        ..Route::default()
-    })
+    }))
 }
 
 /// Turns off Envoy's timeout of 15 s for gRPC, which has streams and its own deadlines.
@@ -144,7 +141,7 @@ fn default_timeout(protocol: Protocol) -> Option<Duration> {
 fn share(share: &Share, clusters: &Clusters, output: &mut Output) -> Result<ClusterWeight, String> {
     let (request, response) =
         (changes(&share.definition.request_headers)?, changes(&share.definition.response_headers)?);
-    Ok(ClusterWeight {
+    Ok(message!(ClusterWeight {
         name: clusters.add_resolution(&share.resolution, output),
         weight: Some(count(share.weight.0)),
         host_rewrite_specifier: request.host.map(cluster_weight::HostRewriteSpecifier::HostRewriteLiteral),
@@ -152,8 +149,7 @@ fn share(share: &Share, clusters: &Clusters, output: &mut Output) -> Result<Clus
         request_headers_to_remove: request.remove,
         response_headers_to_add: response.add,
         response_headers_to_remove: response.remove,
-        ..ClusterWeight::default()
-    })
+    }))
 }
 
 fn condition(http: &HttpMatch) -> Result<RouteMatch, String> {
@@ -163,13 +159,13 @@ fn condition(http: &HttpMatch) -> Result<RouteMatch, String> {
         ("", prefix, _) => PathSpecifier::Prefix(prefix.into()),
         (exact, ..) => PathSpecifier::Path(exact.into()),
     };
-    let mut condition = RouteMatch { path_specifier: Some(path), ..RouteMatch::default() };
+    let mut condition = message!(RouteMatch { path_specifier: Some(path) });
     for header in &http.header {
         let matcher = header_matcher(
             &header.name,
             pattern(&header.exact, &header.prefix, &header.suffix, &header.regex)?,
         )?;
-        condition.headers.push(HeaderMatcher { invert_match: header.invert, ..matcher });
+        condition.headers.push(message!(HeaderMatcher { invert_match: header.invert, ..matcher }));
     }
     if !http.methods.is_empty() {
         let methods = MatchPattern::SafeRegex(regex(http.methods.join("|")));
@@ -186,7 +182,7 @@ fn condition(http: &HttpMatch) -> Result<RouteMatch, String> {
         let name = parameter.name.to_string();
         condition
             .query_parameters
-            .push(QueryParameterMatcher { name, query_parameter_match_specifier: Some(specifier) });
+            .push(message!(QueryParameterMatcher { name, query_parameter_match_specifier: Some(specifier) }));
     }
     Ok(condition)
 }
@@ -217,40 +213,44 @@ fn retry_policy(destination: &RouteDestination) -> Option<RetryPolicy> {
         conditions.push("connect-failure");
     }
     let config = extension("retry.host.previous_hosts.v3.PreviousHostsPredicate", Vec::new());
-    let other_endpoint = RetryHostPredicate {
+    let other_endpoint = message!(RetryHostPredicate {
         name: "envoy.retry_host_predicates.previous_hosts".into(),
         config_type: Some(retry_host_predicate::ConfigType::TypedConfig(config)),
-    };
-    (!conditions.is_empty()).then(|| RetryPolicy {
-        retry_on: conditions.join(","),
-        num_retries: Some(count(destination.num_retries.max(1))),
-        retriable_status_codes: destination.retry_on_status_codes.clone(),
-        retry_host_predicate: vec![other_endpoint],
-        host_selection_retry_max_attempts: 3,
-        ..RetryPolicy::default()
+    });
+    (!conditions.is_empty()).then(|| {
+        message!(RetryPolicy {
+            retry_on: conditions.join(","),
+            num_retries: Some(count(destination.num_retries.max(1))),
+            retriable_status_codes: destination.retry_on_status_codes.clone(),
+            retry_host_predicate: vec![other_endpoint],
+            host_selection_retry_max_attempts: 3,
+        })
     })
 }
 
 fn hash_policy(policy: &config_entry::HashPolicy) -> Result<HashPolicy, String> {
     let name = policy.field_value.to_string();
     let specifier = match &*policy.field {
-        "header" => PolicySpecifier::Header(Header { header_name: header_name(&name)?, regex_rewrite: None }),
-        "query_parameter" => PolicySpecifier::QueryParameter(QueryParameter { name }),
+        "header" => PolicySpecifier::Header(message!(Header {
+            header_name: header_name(&name)?,
+            regex_rewrite: None
+        })),
+        "query_parameter" => PolicySpecifier::QueryParameter(message!(QueryParameter { name })),
         "cookie" => {
             let cookie = policy.cookie_config.clone().unwrap_or_default();
             [&*name, &*cookie.path].into_iter().try_for_each(check_header_text)?;
             // With a TTL, Envoy creates a missing cookie. The TTL 0 makes that a session cookie.
             let ttl = positive(Span(cookie.ttl.0)).or(cookie.session.then_some(Duration::ZERO)).map(duration);
-            PolicySpecifier::Cookie(Cookie {
+            PolicySpecifier::Cookie(message!(Cookie {
                 name,
                 ttl,
                 path: cookie.path.to_string(),
                 attributes: Vec::new(),
-            })
+            }))
         }
-        _ => PolicySpecifier::ConnectionProperties(ConnectionProperties { source_ip: true }),
+        _ => PolicySpecifier::ConnectionProperties(message!(ConnectionProperties { source_ip: true })),
     };
-    Ok(HashPolicy { terminal: policy.terminal, policy_specifier: Some(specifier) })
+    Ok(message!(HashPolicy { terminal: policy.terminal, policy_specifier: Some(specifier) }))
 }
 
 fn changes(definition: &Option<Arc<HeaderChanges>>) -> Result<Changes, String> {
@@ -261,17 +261,18 @@ fn changes(definition: &Option<Arc<HeaderChanges>>) -> Result<Changes, String> {
     for ((name, value), action) in
         added.chain(set.iter().map(|it| (it, HeaderAppendAction::OverwriteIfExistsOrAdd)))
     {
-        let header =
-            HeaderValue { key: name.to_string(), value: escape_percent(value), raw_value: Vec::new() };
+        let header = message!(HeaderValue {
+            key: name.to_string(),
+            value: escape_percent(value),
+            raw_value: Vec::new()
+        });
         [&*header.key, &*header.value].into_iter().try_for_each(check_header_text)?;
         if is_host(name) {
             changes.host = Some(value.to_string());
         } else {
-            changes.add.push(HeaderValueOption {
-                header: Some(header),
-                append_action: action.into(),
-                ..Default::default()
-            });
+            changes
+                .add
+                .push(message!(HeaderValueOption { header: Some(header), append_action: action.into() }));
         }
     }
     changes.remove.extend(remove.iter().filter(|name| !is_host(name)).map(|name| name.to_string()));

@@ -30,6 +30,7 @@ use super::{
     output::{Output, Resource, ResourceType},
     proto::{count, flag, inline, label, same_stream, text_matcher},
 };
+use lictor_io::message;
 
 const ROOTS: &str = "roots";
 /// Maximum length of a server name in TLS. A longer one is not sent.
@@ -38,17 +39,16 @@ const SNI_BYTES_MAX: usize = 253;
 pub(super) fn add_secrets(input: &Input, output: &mut Output) {
     let roots: String =
         input.roots.roots.iter().map(|root| format!("{}\n", root.root_cert.trim_end())).collect();
-    let roots = CertificateValidationContext { trusted_ca: Some(inline(&roots)), ..Default::default() };
-    let leaf = TlsCertificate {
+    let roots = message!(CertificateValidationContext { trusted_ca: Some(inline(&roots)) });
+    let leaf = message!(TlsCertificate {
         certificate_chain: Some(inline(&input.leaf.chain)),
         private_key: Some(inline(&input.leaf.key)),
-        ..TlsCertificate::default()
-    };
+    });
     for (name, value) in [
         (ROOTS.to_string(), secret::Type::ValidationContext(roots)),
         (leaf_name(input), secret::Type::TlsCertificate(leaf)),
     ] {
-        let secret = Secret { name, r#type: Some(value) };
+        let secret = message!(Secret { name, r#type: Some(value) });
         output.add(Resource::new(ResourceType::Secret, &secret.name, secret.encode_to_vec()));
     }
 }
@@ -61,13 +61,12 @@ pub(super) fn server(input: &Input, clients: &Services, protocol: Protocol) -> T
         Protocol::Http2 | Protocol::Grpc => vec!["h2".into(), "http/1.1".into()],
     };
     let common = common(input, clients.uri_patterns(&input.roots.trust_domain));
-    socket(pack_any(DownstreamTlsContext {
-        common_tls_context: Some(CommonTlsContext { alpn_protocols, ..common }),
+    socket(pack_any(message!(DownstreamTlsContext {
+        common_tls_context: Some(message!(CommonTlsContext { alpn_protocols, ..common })),
         require_client_certificate: flag(true),
         disable_stateful_session_resumption: true,
         session_ticket_keys_type: Some(SessionTicketKeysType::DisableStatelessSessionResumption(true)),
-        ..DownstreamTlsContext::default()
-    }))
+    })))
 }
 
 /// Returns the settings of a cluster whose endpoints must have the identity `uri`.
@@ -80,12 +79,11 @@ pub(super) fn client(input: &Input, uri: String, sni: &str) -> TransportSocket {
             && !label.ends_with('-')
     };
     let is_valid = sni.len() <= SNI_BYTES_MAX && sni.split('.').all(is_label);
-    socket(pack_any(UpstreamTlsContext {
+    socket(pack_any(message!(UpstreamTlsContext {
         common_tls_context: Some(common(input, vec![MatchPattern::Exact(uri)])),
         sni: if is_valid { sni.into() } else { String::new() },
         max_session_keys: Some(count(0)),
-        ..UpstreamTlsContext::default()
-    }))
+    })))
 }
 
 /// Returns the name of the leaf. It has the service, so that a proxy never uses it with the rules of another service.
@@ -94,32 +92,29 @@ fn leaf_name(input: &Input) -> String {
 }
 
 fn common(input: &Input, uris: Vec<MatchPattern>) -> CommonTlsContext {
-    let secret = |name| SdsSecretConfig { name, sds_config: same_stream() };
-    let matcher = |pattern| SubjectAltNameMatcher {
-        san_type: SanType::Uri.into(),
-        matcher: Some(text_matcher(pattern)),
-        ..SubjectAltNameMatcher::default()
+    let secret = |name| message!(SdsSecretConfig { name, sds_config: same_stream() });
+    let matcher = |pattern| {
+        message!(SubjectAltNameMatcher {
+            san_type: SanType::Uri.into(),
+            matcher: Some(text_matcher(pattern)),
+        })
     };
-    let validation = CombinedCertificateValidationContext {
-        default_validation_context: Some(CertificateValidationContext {
+    let validation = message!(CombinedCertificateValidationContext {
+        default_validation_context: Some(message!(CertificateValidationContext {
             match_typed_subject_alt_names: uris.into_iter().map(matcher).collect(),
-            ..Default::default()
-        }),
+        })),
         validation_context_sds_secret_config: Some(secret(ROOTS.into())),
-        ..Default::default()
-    };
-    CommonTlsContext {
-        tls_params: Some(TlsParameters {
+    });
+    message!(CommonTlsContext {
+        tls_params: Some(message!(TlsParameters {
             tls_minimum_protocol_version: TlsProtocol::TlSv12.into(),
             tls_maximum_protocol_version: TlsProtocol::TlSv13.into(),
-            ..TlsParameters::default()
-        }),
+        })),
         tls_certificate_sds_secret_configs: vec![secret(leaf_name(input))],
         validation_context_type: Some(ValidationContextType::CombinedValidationContext(validation)),
-        ..CommonTlsContext::default()
-    }
+    })
 }
 
 fn socket(context: Any) -> TransportSocket {
-    TransportSocket { name: "tls".into(), config_type: Some(ConfigType::TypedConfig(context)) }
+    message!(TransportSocket { name: "tls".into(), config_type: Some(ConfigType::TypedConfig(context)) })
 }

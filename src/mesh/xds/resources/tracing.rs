@@ -25,6 +25,7 @@ use super::{
     proto::{count, field, flag},
 };
 use lictor_catalog::ProxySettings;
+use lictor_io::message;
 
 /// The keys of `Config` for the tracer, and for all settings of a listener. The second one replaces the first.
 pub(crate) const TRACING_KEYS: [&str; 2] = ["envoy_tracing_json", "envoy_listener_tracing_json"];
@@ -42,7 +43,8 @@ pub(super) fn settings(proxy: &ProxySettings, output: &mut Output) -> Option<Tra
     };
     match (read(TRACING_KEYS[0], of_tracer), read(TRACING_KEYS[1], of_listener)) {
         (tracer, Some(own)) => {
-            Some(Tracing { provider: own.provider.or(tracer.and_then(|it| it.provider)), ..own })
+            let provider = own.provider.clone().or(tracer.and_then(|it| it.provider));
+            Some(message!(Tracing { provider, ..own }))
         }
         (tracer, None) => tracer,
     }
@@ -50,8 +52,9 @@ pub(super) fn settings(proxy: &ProxySettings, output: &mut Output) -> Option<Tra
 
 /// Returns settings with which Envoy starts no trace itself, and continues those that a service has started.
 fn of_tracer(json: Config) -> Result<Tracing, String> {
-    let (provider, random_sampling) = (Some(provider(json.get("http"))?), Some(Percent { value: 0.0 }));
-    Ok(Tracing { provider, random_sampling, ..Tracing::default() })
+    let (provider, random_sampling) =
+        (Some(provider(json.get("http"))?), Some(message!(Percent { value: 0.0 })));
+    Ok(message!(Tracing { provider, random_sampling }))
 }
 
 fn of_listener(json: Config) -> Result<Tracing, String> {
@@ -91,13 +94,13 @@ fn provider(json: Config) -> Result<Http, String> {
         return Err("its tracer lacks a name, or a typed_config with an @type".into());
     };
     let value = [field(STRUCT_TYPE, url.as_bytes()), field(STRUCT_VALUE, &object(&members))].concat();
-    let config = Any { type_url: "type.googleapis.com/xds.type.v3.TypedStruct".into(), value };
-    Ok(Http { name: name.into(), config_type: Some(ConfigType::TypedConfig(config)) })
+    let config = message!(Any { type_url: "type.googleapis.com/xds.type.v3.TypedStruct".into(), value });
+    Ok(message!(Http { name: name.into(), config_type: Some(ConfigType::TypedConfig(config)) }))
 }
 
 fn percent(json: Config) -> Option<Percent> {
     let value = if json.0.as_object()?.is_empty() { 0.0 } else { json.get("value").float()? };
-    (value <= 100.0).then_some(Percent { value })
+    (value <= 100.0).then_some(message!(Percent { value }))
 }
 
 fn tag(json: Config) -> Option<CustomTag> {
@@ -106,9 +109,9 @@ fn tag(json: Config) -> Option<CustomTag> {
         ["literal", "environment", "request_header"].into_iter().find(|kind| json.get(kind).is_set())?;
     let (name, default_value) = (text(kind, "name"), text(kind, "default_value"));
     let source = match kind {
-        "literal" => Type::Literal(Literal { value: text(kind, "value") }),
-        "environment" => Type::Environment(Environment { name, default_value }),
-        _ => Type::RequestHeader(Header { name, default_value }),
+        "literal" => Type::Literal(message!(Literal { value: text(kind, "value") })),
+        "environment" => Type::Environment(message!(Environment { name, default_value })),
+        _ => Type::RequestHeader(message!(Header { name, default_value })),
     };
-    Some(CustomTag { tag: json.get("tag").text().into(), r#type: Some(source) })
+    Some(message!(CustomTag { tag: json.get("tag").text().into(), r#type: Some(source) }))
 }

@@ -2,7 +2,7 @@
 
 use std::{fs::File, io, ops::Bound};
 
-use redb::{BackendError, DatabaseError, StorageBackend, backends::FileBackend};
+use redb::{BackendError, StorageBackend, backends::FileBackend};
 
 use lictor_io::disk;
 
@@ -14,36 +14,36 @@ pub(super) struct LogFile {
 }
 
 impl LogFile {
-    pub(super) fn new(file: File) -> Result<LogFile, DatabaseError> {
-        Ok(LogFile { backend: FileBackend::new(file.try_clone()?)?, file })
+    pub(super) fn new(file: File) -> io::Result<LogFile> {
+        Ok(LogFile { backend: FileBackend::new(file.try_clone()?), file })
     }
 }
 
 impl StorageBackend for LogFile {
-    fn set_len(&self, length: u64) -> io::Result<()> {
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
         // Growing a file is atomic and changes no bytes, so the range is empty in that case.
         disk::before_write(&self.file, length..self.len()?.max(length))?;
         self.backend.set_len(length)
     }
 
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
         disk::before_write(&self.file, offset..offset + bytes.len() as u64)?;
         self.backend.write(offset, bytes)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        disk::sync_data(&self.file)
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(disk::sync_data(&self.file)?)
     }
 
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.backend.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.backend.read(offset, out)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.backend.close()
     }
 

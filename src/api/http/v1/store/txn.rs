@@ -244,7 +244,7 @@ fn decode(body: OpBody, own: &Text) -> Result<Option<Op>, Malformed> {
 fn decode_base64(text: &str) -> Result<Blob, Malformed> {
     BASE64_STANDARD.decode(text).map(Blob::from).map_err(|error| {
         let at = match error {
-            DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol(at, _) => at,
+            DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol { offset: at, .. } => at,
             DecodeError::InvalidLength(_) | DecodeError::InvalidPadding => text.len() / 4 * 4,
         };
         Malformed::Other(format!("illegal base64 data at input byte {at}"))
