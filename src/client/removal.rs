@@ -21,11 +21,10 @@ use lictor_admission::decide::remove::{Ending, Peer, RaftStep, Removal, RemoveEr
 
 pub const PATH: &str = "/v1/acl/removal/";
 /// The route that only checks whether the caller could revoke the tokens of a host now.
-pub const REVOCABLE_PATH: &str = "/v1/acl/revocable/";
+pub const REVOCABLE_PATH: &str = "/v1/operator/raft/revocable/";
 /// The starts of the paths that the steps request.
-pub const STEP_PATHS: [&str; 7] = [
+pub const STEP_PATHS: [&str; 6] = [
     "/v1/acl/host/",
-    REVOCABLE_PATH,
     "/v1/agent/force-leave/",
     "/v1/agent/members",
     "/v1/catalog/deregister",
