@@ -241,6 +241,10 @@ impl Agent {
         if let (Some(datacenters), Some(_)) = (shared.cluster.datacenters(), &shared.wan) {
             datacenters.set_joining(true);
         }
+        // The first query may be read at once, and would fail without a server.
+        if let Some(replica) = shared.cluster.replica() {
+            replica.use_stored();
+        }
         let mut dns_tasks = JoinSet::new();
         let stop_dns = CancellationToken::new();
         let dns_handlers = is_full.then(|| shared.serve_dns(listeners.dns, &mut dns_tasks, &stop_dns));

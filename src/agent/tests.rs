@@ -1,6 +1,6 @@
 //! Tests of whole agents in this process. They can write to the catalog without the delay of an HTTP request.
 
-use std::net::TcpListener;
+use std::{fs::File, net::TcpListener};
 
 use serde_json::json;
 use tokio::time::timeout;
@@ -11,12 +11,13 @@ use lictor_catalog::{
     Catalog, Command, Node, Register, Subscribe, Table,
     config_entry::{EntryChange, EntryKind, EntryWrite},
 };
+use lictor_cluster::node::data_dir::DataDir;
 use lictor_config::{load, parse_flags};
 use lictor_io::{
     net::tls::{Loaded, Tls},
     telemetry::Monitor,
 };
-use lictor_raft::Proposer;
+use lictor_raft::{ArchiveHead, Proposer, write_archive};
 
 const DEADLINE: Duration = Duration::from_secs(120);
 const SECRET: &str = "11111111-0000-4000-8000-000000000000";
@@ -40,21 +41,47 @@ fn entries(catalog: &Catalog) -> Vec<String> {
 
 /// Starts the only server of a datacenter whose primary one is `north`. Also returns its port for other datacenters.
 async fn start(datacenter: &str, more: &str) -> (Agent, u16) {
-    let free = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let [server, lan, wan] = free.map(|listener| listener.local_addr().unwrap().port());
-    let hcl = format!(
-        r#"-hcl=datacenter = "{datacenter}" primary_datacenter = "north" {more}
-        ports {{ dns = -1 http = -1 grpc = -1 grpc_tls = -1 server = {server} serf_lan = {lan} serf_wan = {wan} }}
+    let settings = format!(
+        r#"datacenter = "{datacenter}" primary_datacenter = "north" {more}
         acl {{ enabled = true default_policy = "deny"
                tokens {{ initial_management = "{SECRET}" replication = "{SECRET}" }} }}"#
     );
-    let config = load(&parse_flags(&["-dev".into(), hcl]).unwrap()).unwrap();
+    start_agent("-dev", &settings, None).await
+}
+
+async fn start_agent(flag: &str, settings: &str, data_dir: Option<DataDir>) -> (Agent, u16) {
+    let free = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let [server, lan, wan] = free.map(|listener| listener.local_addr().unwrap().port());
+    let hcl = format!(
+        r#"-hcl={settings}
+        ports {{ dns = -1 http = -1 grpc = -1 grpc_tls = -1 server = {server} serf_lan = {lan} serf_wan = {wan} }}"#
+    );
+    let config = load(&parse_flags(&[flag.into(), hcl]).unwrap()).unwrap();
     let tls = Arc::new(Tls::from(Loaded::load(&config.agent.reloadable.tls).unwrap()));
     let resources =
-        Resources { data_dir: None, activation: Activation::default(), tls, monitor: Monitor::default() };
+        Resources { data_dir, activation: Activation::default(), tls, monitor: Monitor::default() };
     let identity = config.identity(Uuid::new_v4()).into();
     let agent = Agent::start(identity, config.agent, resources, Box::new(|| Err("no reload".into())));
     (agent.await.unwrap(), wan)
+}
+
+/// With one thread, no task of the client agent has run when its start returns.
+#[tokio::test]
+async fn stored_replica_is_published_before_a_query_can_be_read() {
+    let (server, _) = start("north", "").await;
+    timeout(DEADLINE, server.shared.cluster.ready().wait_for(|ready| *ready)).await.unwrap().unwrap();
+    let catalog = server.shared.cluster.raft().unwrap().catalog();
+    server.stop().await;
+    let folder = tempfile::tempdir().unwrap();
+    let data_dir = DataDir::open(folder.path()).unwrap();
+    let mut file = File::create(folder.path().join("replica.snapshot")).unwrap();
+    write_archive(&mut file, &ArchiveHead { id: "salt".into(), term: 0, index: catalog.index() }, &catalog)
+        .unwrap();
+
+    let settings = format!(r#"datacenter = "north" data_dir = {:?}"#, folder.path());
+    let (client, _) = start_agent("-bind=127.0.0.1", &settings, Some(data_dir)).await;
+    assert!(client.shared.cluster.published().load().is_some());
+    client.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

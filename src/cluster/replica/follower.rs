@@ -168,7 +168,7 @@ const OWN_ROWS_MAX: usize = 4096;
 const MEMORY_FACTOR: u64 = 2;
 
 impl Replica {
-    /// Reads the stored replica, if there is one. [`Replica::run`] publishes it.
+    /// Reads the stored replica, if there is one. [`Replica::use_stored`] or [`Replica::run`] publishes it.
     pub async fn open(
         settings: Settings,
         rpc: rpc::Client,

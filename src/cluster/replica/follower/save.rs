@@ -21,8 +21,8 @@ const SETTLE_WAIT: Duration = Duration::from_secs(1);
 
 impl Replica {
     /// Publishes the stored replica, unless it was received with another token. [`Replica::open`] cannot do this,
-    /// because the tokens of this agent are not loaded yet.
-    pub(super) fn use_stored(&self) {
+    /// because the tokens of this agent are not loaded yet. Only the first call has an effect.
+    pub fn use_stored(&self) {
         let mut data = self.data();
         let Some(label) = data.label.take() else { return };
         let token = self.0.token.get();
