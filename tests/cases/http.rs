@@ -354,6 +354,7 @@ async fn changed_settings_apply_to_the_next_request() {
     assert_eq!(pretty.header("x-team"), Some("oak"));
     assert_eq!(get(api.addr, "/nowhere").await.header("x-team"), Some("oak"));
     assert!(response_header("no good", "x").is_err() && response_header("x", "a\nb").is_err());
+    assert_eq!(response_header("X-Team", "équipe").unwrap().1.as_bytes(), "équipe".as_bytes());
     api.stop().await;
 }
 

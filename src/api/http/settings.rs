@@ -207,6 +207,7 @@ impl Default for Limits {
 /// Says whether the name or the value is invalid.
 pub fn response_header(name: &str, value: &str) -> Result<(HeaderName, HeaderValue), String> {
     let header = name.parse().map_err(|_| format!("{name:?} is no name for a header"))?;
-    let value = value.parse().map_err(|_| format!("{value:?} is no value for the header {name}"))?;
+    let value = HeaderValue::from_bytes(value.as_bytes())
+        .map_err(|_| format!("{value:?} is no value for the header {name}"))?;
     Ok((header, value))
 }

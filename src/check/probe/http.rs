@@ -294,7 +294,8 @@ fn headers(url: &Url, defined: &[(String, Vec<String>)]) -> Result<HeaderMap, St
         let name = HeaderName::from_bytes(name.as_bytes()).map_err(|error| format!("{name}: {error}"))?;
         all.remove(&name);
         for value in values {
-            let value = HeaderValue::from_str(value).map_err(|error| format!("{name}: {error}"))?;
+            let value =
+                HeaderValue::from_bytes(value.as_bytes()).map_err(|error| format!("{name}: {error}"))?;
             all.append(&name, value);
         }
     }
@@ -345,6 +346,12 @@ mod tests {
         let is_same = |other| is_same_port(&Url::parse("http://a/").unwrap(), &Url::parse(other).unwrap());
         assert_eq!(["http://a:80/x", "https://a:80/"].map(is_same), [true; 2]);
         assert_eq!(["https://a/", "http://b/", "http://a@b/", "http://a:81/"].map(is_same), [false; 4]);
+    }
+
+    #[test]
+    fn value_of_a_header_may_have_any_letters() {
+        let all = headers(&Url::parse("http://a/").unwrap(), &[("X-Team".into(), vec!["équipe".into()])]);
+        assert_eq!(all.unwrap()["x-team"].as_bytes(), "équipe".as_bytes());
     }
 
     #[test]

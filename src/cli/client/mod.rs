@@ -102,7 +102,7 @@ impl Client {
         client.standby = own.as_ref().and_then(|(layout, _)| layout.standby());
         if let Some((layout, _)) = own.filter(|_| client.token.is_none()) {
             // A header cannot contain control characters. They become `?`, so that a damaged token is sent and refused.
-            let read = |name| HeaderValue::from_str(&layout.token(name)?.replace(char::is_control, "?")).ok();
+            let read = |name| token_header(&layout.token(name)?);
             (client.token, client.administrator) = (read(HOST_TOKEN), read(ADMIN_TOKEN));
             client.has_host_token = client.token.is_some();
             client.http.advice =
@@ -174,8 +174,7 @@ impl Client {
     /// Sends another token from now on, and returns the former one.
     pub fn replace_token(&mut self, token: &str) -> String {
         let former = self.token().to_string();
-        self.token =
-            HeaderValue::from_str(&token.replace(char::is_control, "?")).ok().filter(|it| !it.is_empty());
+        self.token = token_header(token).filter(|it| !it.is_empty());
         former
     }
 
@@ -380,5 +379,20 @@ impl Client {
             text += HOST_TOKEN_ADVICE;
         }
         ClientError::Status(code, text)
+    }
+}
+
+/// Returns the header for a token. A damaged token is sent, too, so that it does not count as a missing one.
+fn token_header(token: &str) -> Option<HeaderValue> {
+    HeaderValue::from_bytes(token.replace(char::is_control, "?").as_bytes()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damaged_token_is_not_left_out() {
+        assert_eq!(token_header("“a\nb”").unwrap().as_bytes(), "“a?b”".as_bytes());
     }
 }

@@ -235,6 +235,6 @@ impl HttpClient {
 /// # Errors
 /// Says that `what` cannot be sent.
 pub fn header_value(what: &str, text: &str) -> Result<HeaderValue, String> {
-    HeaderValue::from_str(text)
+    HeaderValue::from_bytes(text.as_bytes())
         .map_err(|_| format!("{what} contains characters that an HTTP header cannot have"))
 }

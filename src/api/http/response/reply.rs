@@ -137,7 +137,7 @@ impl Reply {
     }
 
     pub fn with(mut self, name: &'static str, value: impl ToString) -> Reply {
-        if let Ok(value) = HeaderValue::try_from(value.to_string()) {
+        if let Ok(value) = HeaderValue::try_from(value.to_string().into_bytes()) {
             self.headers.push((HeaderName::from_static(name), value));
         }
         self

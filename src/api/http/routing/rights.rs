@@ -422,7 +422,7 @@ fn bearer(value: &str) -> Option<&str> {
 pub fn add_default_token(query: &Query, headers: &mut HeaderMap, tokens: &AgentTokens) -> bool {
     let has_none = token(query, headers).0.is_empty();
     if has_none
-        && let Ok(default) = tokens.get(TokenPurpose::Default).0.parse::<HeaderValue>()
+        && let Ok(default) = HeaderValue::from_bytes(tokens.get(TokenPurpose::Default).0.as_bytes())
         && !default.is_empty()
     {
         headers.insert(TOKEN_HEADER, default);
@@ -449,7 +449,8 @@ mod tests {
     #[test]
     fn token_is_taken_from_the_parameter_then_from_the_headers() {
         let headers = |pairs: &[(&'static str, &'static str)]| {
-            pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+            let value_of = |text: &str| HeaderValue::from_bytes(text.as_bytes()).unwrap();
+            pairs.iter().map(|(name, value)| (name.parse().unwrap(), value_of(value))).collect()
         };
         let table = [
             ("token=a", vec![("x-consul-token", "b"), ("authorization", "Bearer c")], "a"),

@@ -76,7 +76,7 @@ impl KubernetesConfig {
             ));
         }
         let authorization =
-            HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| !token.is_empty());
+            HeaderValue::try_from(format!("Bearer {token}").into_bytes()).ok().filter(|_| !token.is_empty());
         let mut authorization =
             authorization.ok_or("Config.ServiceAccountJWT must be a token that may create TokenReviews")?;
         authorization.set_sensitive(true);
