@@ -38,18 +38,27 @@ fn linked_program() -> &'static Path {
         fs::create_dir_all(FOLDER).unwrap();
         // Cargo would compile the library again, because a program does not get the features of the dev-dependencies.
         let this_program = std::env::current_exe().unwrap();
-        let crates = this_program.parent().unwrap();
-        let files = fs::read_dir(crates).unwrap().map(|entry| entry.unwrap());
+        // Each unit is in `build/PACKAGE/HASH/out`.
+        let packages = entries(this_program.ancestors().nth(4).unwrap());
+        let units = packages.flat_map(|package| entries(&package)).map(|unit| unit.join("out"));
+        let units = Vec::from_iter(units.filter(|unit| unit.is_dir()));
         let is_library = |name: &str| name.starts_with("liblictor_cli-") && name.ends_with(".rlib");
-        let libraries = files.filter(|file| is_library(&file.file_name().to_string_lossy()));
+        let files = units.iter().flat_map(|unit| entries(unit));
+        let libraries = files.filter(|file| is_library(&file.file_name().unwrap().to_string_lossy()));
         let newest = libraries.max_by_key(|file| file.metadata().unwrap().modified().unwrap()).unwrap();
         let mut rustc = piped("rustc");
         rustc.args(["src/main.rs", "--edition=2024", "-Ctarget-feature=+crt-static", "-o"]).arg(&path);
-        rustc.arg(format!("--extern=lictor_cli={}", newest.path().display()));
-        rustc.arg(format!("-Ldependency={}", crates.display())).current_dir(repository());
+        rustc.arg(format!("--extern=lictor_cli={}", newest.display()));
+        rustc
+            .args(units.iter().map(|unit| format!("-Ldependency={}", unit.display())))
+            .current_dir(repository());
         Process::start(&mut rustc).finish(20 * DEADLINE).success();
         path
     })
+}
+
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path())
 }
 
 /// Returns the folder with the files that a user gets. The package is not compressed, because that would take most of the time.
