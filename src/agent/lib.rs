@@ -241,7 +241,7 @@ impl Agent {
         if let (Some(datacenters), Some(_)) = (shared.cluster.datacenters(), &shared.wan) {
             datacenters.set_joining(true);
         }
-        // The first query may be read at once, and would fail without a server.
+        // DNS needs the stored replica before it reads its first query, because the servers may be down.
         if let Some(replica) = shared.cluster.replica() {
             replica.use_stored();
         }

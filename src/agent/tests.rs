@@ -65,7 +65,7 @@ async fn start_agent(flag: &str, settings: &str, data_dir: Option<DataDir>) -> (
     (agent.await.unwrap(), wan)
 }
 
-/// With one thread, no task of the client agent has run when its start returns.
+/// The runtime has one thread, so no background task has run when `Agent::start` returns.
 #[tokio::test]
 async fn stored_replica_is_published_before_a_query_can_be_read() {
     let (server, _) = start("north", "").await;

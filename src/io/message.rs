@@ -1,6 +1,7 @@
-//! Builds the Protocol Buffers of other crates, which permit no struct expression because they may gain fields.
+//! A macro that builds protobuf messages. Those of Envoy are `#[non_exhaustive]`, so a struct expression cannot create them.
 
 /// Returns the default value of a type with these fields set: `message!(Node { id, cluster: name.into() })`.
+/// With `..other` at the end, the remaining fields come from that value.
 #[macro_export]
 macro_rules! message {
     ($type:path { $($field:ident $(: $value:expr)?),* $(,)? }) => {

@@ -101,7 +101,6 @@ impl Client {
         let own = own.filter(|(_, host)| client.address().strip_prefix("http://") == Some(&host.http_addr));
         client.standby = own.as_ref().and_then(|(layout, _)| layout.standby());
         if let Some((layout, _)) = own.filter(|_| client.token.is_none()) {
-            // A header cannot contain control characters. They become `?`, so that a damaged token is sent and refused.
             let read = |name| token_header(&layout.token(name)?);
             (client.token, client.administrator) = (read(HOST_TOKEN), read(ADMIN_TOKEN));
             client.has_host_token = client.token.is_some();
@@ -382,7 +381,7 @@ impl Client {
     }
 }
 
-/// Returns the header for a token. A damaged token is sent, too, so that it does not count as a missing one.
+/// Returns the header value for a token. Control characters become `?`, so that a damaged token is sent and refused.
 fn token_header(token: &str) -> Option<HeaderValue> {
     HeaderValue::from_bytes(token.replace(char::is_control, "?").as_bytes()).ok()
 }

@@ -72,10 +72,8 @@ pub fn head(forwarded: &HttpRequest) -> Result<Request<()>, String> {
     // This version needs no `Host` header.
     *request.version_mut() = Version::HTTP_10;
     for (name, value) in &forwarded.headers {
-        let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), HeaderValue::from_bytes(value.as_bytes()))
-        else {
-            return Err(invalid("an invalid header"));
-        };
+        let name: HeaderName = name.parse().map_err(|_| invalid("an invalid header"))?;
+        let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid("an invalid header"))?;
         request.headers_mut().insert(name, value);
     }
     Ok(request)

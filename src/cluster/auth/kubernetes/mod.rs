@@ -75,10 +75,10 @@ impl KubernetesConfig {
                 "Config.ServiceAccountJWT is {HIDDEN}; reading the real one needs acl:write"
             ));
         }
-        let authorization =
-            HeaderValue::try_from(format!("Bearer {token}").into_bytes()).ok().filter(|_| !token.is_empty());
-        let mut authorization =
-            authorization.ok_or("Config.ServiceAccountJWT must be a token that may create TokenReviews")?;
+        let mut authorization = match HeaderValue::from_bytes(format!("Bearer {token}").as_bytes()) {
+            Ok(header) if !token.is_empty() => header,
+            _ => return Err("Config.ServiceAccountJWT must be a token that may create TokenReviews".into()),
+        };
         authorization.set_sensitive(true);
         Ok(KubernetesConfig { url, authorities, authorization })
     }
