@@ -122,7 +122,7 @@ async fn answer(
 
 /// Connects to the gossip port of an agent for one of the requests.
 pub async fn open(from: IpAddr, member: SocketAddr, request: u8) -> io::Result<Stream> {
-    let mut stream = Stream::connect_from(from, member).await?;
+    let mut stream = Stream::connect_with_small_packets(from, member).await?;
     stream.write_all(&[&KEYLESS[..], &[request]].concat()).await?;
     Ok(stream)
 }

@@ -60,6 +60,8 @@ pub trait Stream: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Sync + U
     fn poll_peek(&self, cx: &mut Context, buffer: &mut tokio::io::ReadBuf) -> Poll<io::Result<usize>>;
     /// Returns whether the end of the data has arrived, even if some of it is unread.
     fn has_peer_closed(&self) -> bool;
+    /// Limits the size of the segments that both ends send.
+    fn set_segment_limit(&self, bytes: u32);
     /// Makes the connection fail if sent data is not acknowledged for this time.
     fn set_stall_limit(&self, limit: Duration);
     /// Makes the connection check whether the other host is alive, after this time without data.

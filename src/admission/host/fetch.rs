@@ -329,6 +329,8 @@ impl Fetcher {
     }
 
     /// Connects to the port of a server. If that takes long or fails, it also tries the port for gossip.
+    ///
+    /// A host that loses large packets can still gossip, so it must not miss a new gossip key.
     async fn connect(&self, (server, kind): Candidate) -> io::Result<Stream> {
         let context = &*self.context;
         let by_gossip = async {
@@ -344,7 +346,7 @@ impl Fetcher {
             )
             .await
         };
-        let direct = Stream::connect_from(context.local_address(), server);
+        let direct = Stream::connect_with_small_packets(context.local_address(), server);
         match select(pin!(direct), pin!(by_gossip)).await {
             Either::Left((Ok(stream), _)) | Either::Right((Ok(stream), _)) => Ok(stream),
             Either::Left((Err(error), by_gossip)) => by_gossip.await.map_err(|_| error),

@@ -33,6 +33,8 @@ pub(super) enum Kind {
 const ACKNOWLEDGE_WAIT: Duration = Duration::from_secs(2);
 /// Time without data after which a probe checks whether the other host is alive.
 const PROBE_AFTER: Duration = Duration::from_secs(10);
+/// Maximum size of a small segment. With its headers, it is below the smallest MTU of IPv6.
+const SMALL_SEGMENT_BYTES: u32 = 1024;
 
 impl Stream {
     /// Connects from an address that the system chooses. Small writes are sent at once.
@@ -44,6 +46,19 @@ impl Stream {
     pub async fn connect_from(from: IpAddr, to: SocketAddr) -> io::Result<Stream> {
         if_simulated!(|world| Ok(Stream(Kind::Simulated(world.connect(from, to).await?))));
         connect(from, to).await.map(Stream::from)
+    }
+
+    /// Works like [`Stream::connect_from`], but both sides send only small packets. They also pass a tunnel that drops
+    /// larger ones without notice.
+    pub async fn connect_with_small_packets(from: IpAddr, to: SocketAddr) -> io::Result<Stream> {
+        if_simulated!(|world| {
+            let stream = world.connect(from, to).await?;
+            stream.set_segment_limit(SMALL_SEGMENT_BYTES);
+            Ok(Stream(Kind::Simulated(stream)))
+        });
+        let socket = socket_for(from, to)?;
+        SockRef::from(&socket).set_tcp_mss(SMALL_SEGMENT_BYTES)?;
+        connect_socket(socket, to).await.map(Stream::from)
     }
 
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
@@ -200,10 +215,18 @@ impl AsyncWrite for Stream {
 /// Connects to another agent from the local address `from`, because other agents may filter by it. If `from` is
 /// unspecified or of the other address family, the system chooses an address.
 pub async fn connect(from: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
+    connect_socket(socket_for(from, to)?, to).await
+}
+
+fn socket_for(from: IpAddr, to: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     if !from.is_unspecified() && from.is_ipv4() == to.is_ipv4() {
         socket.bind((from, 0).into())?;
     }
+    Ok(socket)
+}
+
+async fn connect_socket(socket: TcpSocket, to: SocketAddr) -> io::Result<TcpStream> {
     let stream = socket.connect(to).await?;
     stream.set_nodelay(true)?;
     Ok(stream)

@@ -12,6 +12,7 @@ scenarios![
     removal_changes_the_keys_of_all_datacenters,
     hosts_that_have_missed_a_change_catch_up,
     host_without_descriptors_fails_during_a_change_and_returns,
+    server_that_loses_large_packets_gets_the_new_key,
     secondary_datacenter_that_was_cut_off_catches_up_without_a_gap,
     client_agents_stay_together_if_the_servers_are_lost_during_a_change,
     change_waits_for_three_late_hosts_of_a_secondary_datacenter,
@@ -116,6 +117,20 @@ fn host_without_descriptors_fails_during_a_change_and_returns() {
     wait_for_same_keys(&oak, &all);
     all.iter().for_each(|site| site.wait_for_name(WEB, &all));
     oak.wait_for_status(Finished::is_success);
+}
+
+/// Found by the seed 8105037 of `random::faults`.
+fn server_that_loses_large_packets_gets_the_new_key() {
+    let [oak, elm, yew] = servers();
+    let all = [&oak, &elm, &yew];
+    drop(Site::joined("any", &[&oak.invite(&[])]));
+    sleep(15);
+    let former = yew.keys("local");
+    links().narrow.insert(yew.address.into());
+    oak.run(&["remove", "any"]).success();
+    wait_for_same_keys(&oak, &all);
+    assert_ne!(yew.keys("local"), former);
+    watch_name(&[&oak], WEB, &all, 40);
 }
 
 fn secondary_datacenter_that_was_cut_off_catches_up_without_a_gap() {

@@ -44,6 +44,8 @@ struct Connection {
     ends: [End; 2],
     /// Whether it is in [`BUSY`].
     is_busy: bool,
+    /// The size of the largest packet. A longer write counts as several packets of this size.
+    segment_limit: usize,
 }
 
 struct End {
@@ -143,7 +145,7 @@ pub fn try_connect(from: IpAddr, to: SocketAddr) -> io::Result<Option<Stream>> {
     let backlog = listeners.get_mut(&to).ok_or(io::Error::from_raw_os_error(ECONNREFUSED))?;
     *DIALS.lock().unwrap().entry(from).or_default() += u64::from(to.port() == 8300);
     let ends = [End::new((from, free_port()).into(), current()), End::new(to, backlog.owner.clone())];
-    let connection = Arc::new(Mutex::new(Connection { ends, is_busy: false }));
+    let connection = Arc::new(Mutex::new(Connection { ends, is_busy: false, segment_limit: usize::MAX }));
     ALL.lock().unwrap().push(connection.clone());
     backlog.streams.push_back(Stream { connection: connection.clone(), side: 1 });
     backlog.acceptor.take().into_iter().for_each(Waker::wake);
@@ -220,12 +222,13 @@ impl Connection {
     }
 
     fn deliver_first(&mut self, side: usize) -> bool {
+        let segment_limit = self.segment_limit;
         let ((from, to), links) = (self.sides(side), links());
         let Some((written_at, segment)) = from.outbox.front().filter(|_| from.due <= now()) else {
             return false;
         };
         let written_at = *written_at;
-        let is_filtered = links.filters(from.address, to.address, segment.len());
+        let is_filtered = links.filters(from.address, to.address, segment.len().min(segment_limit));
         if !std::mem::take(&mut from.is_on_its_way) {
             // While no acknowledgement arrives, only the first segment is sent again.
             let is_unheard = links.is_cut(to.address.ip(), from.address.ip())
@@ -399,6 +402,10 @@ impl sim::Stream for Stream {
 
     fn has_peer_closed(&self) -> bool {
         self.lock().ends[self.side].has_received_end
+    }
+
+    fn set_segment_limit(&self, bytes: u32) {
+        self.lock().segment_limit = bytes as usize;
     }
 
     fn set_stall_limit(&self, limit: Duration) {
