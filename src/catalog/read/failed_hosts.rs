@@ -18,6 +18,7 @@ struct Members {
     failed: AHashMap<Key, Option<Uuid>>,
     reports: AHashMap<Key, Arc<HealthReport>>,
     corrections: Option<FailedHosts>,
+    silent: Option<FailedHosts>,
     sees_majority: bool,
 }
 
@@ -28,7 +29,7 @@ impl FailedHosts {
         reports: impl IntoIterator<Item = (Key, Arc<HealthReport>)>,
     ) -> FailedHosts {
         let (failed, reports) = (failed.into_iter().collect(), reports.into_iter().collect());
-        FailedHosts(Arc::new(Members { failed, reports, corrections: None, sees_majority: false }))
+        FailedHosts(Arc::new(Members { failed, reports, ..Members::default() }))
     }
 
     /// Adds the part of these failures and reports that also applies to a current catalog.
@@ -36,6 +37,13 @@ impl FailedHosts {
     pub fn with_corrections(self, corrections: FailedHosts) -> FailedHosts {
         let corrections = (!corrections.is_empty()).then_some(corrections);
         FailedHosts(Arc::new(Members { corrections, ..Arc::unwrap_or_clone(self.0) }))
+    }
+
+    /// Adds the hosts that are silent. They may not have failed yet, so responses avoid them only within limits.
+    #[must_use]
+    pub fn with_silent(self, silent: FailedHosts) -> FailedHosts {
+        let silent = (!silent.is_empty()).then_some(silent);
+        FailedHosts(Arc::new(Members { silent, ..Arc::unwrap_or_clone(self.0) }))
     }
 
     /// Sets whether this agent sees more than half of the members as alive.
@@ -55,9 +63,15 @@ impl FailedHosts {
         self.0.corrections.as_ref()
     }
 
-    /// Returns whether there is neither a failed host nor a report.
+    /// Returns the silent hosts. `None` if there are none.
+    #[inline]
+    pub fn silent(&self) -> Option<&FailedHosts> {
+        self.0.silent.as_ref()
+    }
+
+    /// Returns whether there is no failed host, no silent host and no report.
     pub fn is_empty(&self) -> bool {
-        self.0.failed.is_empty() && !self.has_reports()
+        self.0.failed.is_empty() && !self.has_reports() && self.0.silent.is_none()
     }
 
     pub fn has_reports(&self) -> bool {
@@ -78,16 +92,24 @@ impl FailedHosts {
     /// Returns a copy of a service in which the instances on these hosts are critical. It shares all other chunks with
     /// the original. `None` if nothing would change.
     pub fn mark(&self, service: &ServiceEntry) -> Option<ServiceEntry> {
-        replace(service, &self.0.failed, |instance| {
-            let has_failed = instance.health != Health::Critical && self.contains(&instance.node);
-            has_failed.then(|| Instance { health: Health::Critical, ..instance.clone() })
+        let failed = self.usable_instances(service);
+        (!failed.is_empty()).then(|| service.with_critical(&failed))
+    }
+
+    /// Returns the instances on these hosts that are not critical, in any order.
+    pub fn usable_instances(&self, service: &ServiceEntry) -> Vec<Arc<Instance>> {
+        select(service, &self.0.failed, |instance| {
+            (instance.health != Health::Critical && self.contains(&instance.node)).then(|| instance.clone())
         })
     }
 
     /// Returns a copy of a service in which the instances have the health that their agents report. It shares all other
     /// chunks with the original. `None` if nothing would change.
     pub fn apply_reports(&self, service: &ServiceEntry) -> Option<ServiceEntry> {
-        replace(service, &self.0.reports, |instance| self.as_reported(instance))
+        let changed = select(service, &self.0.reports, |instance| self.as_reported(instance).map(Arc::new));
+        let mut copy = (!changed.is_empty()).then(|| service.clone())?;
+        changed.into_iter().for_each(|instance| copy.put(instance));
+        Some(copy)
     }
 
     /// Returns a copy of an instance with the health that its agent reports. `None` if nothing would change.
@@ -102,17 +124,26 @@ impl FromIterator<(Key, Option<Uuid>)> for FailedHosts {
     }
 }
 
-/// Returns a copy of a service with the instances that `change` returns. It changes only instances on `nodes`.
-fn replace<T>(
+impl ServiceEntry {
+    /// Returns a copy in which these instances are critical. It shares all other chunks with the original.
+    pub fn with_critical(&self, instances: &[Arc<Instance>]) -> ServiceEntry {
+        let mut copy = self.clone();
+        for instance in instances {
+            copy.put(Arc::new(Instance { health: Health::Critical, ..Instance::clone(instance) }));
+        }
+        copy
+    }
+}
+
+/// Returns the results of `find` for the instances of a service. It finds only instances on `nodes`.
+fn select<T>(
     service: &ServiceEntry,
     nodes: &AHashMap<Key, T>,
-    change: impl Fn(&Instance) -> Option<Instance>,
-) -> Option<ServiceEntry> {
-    let changed: Vec<Instance> = match nodes.len() < service.health_counts().total() {
-        true => nodes.keys().flat_map(|name| service.on_node(name)).filter_map(|it| change(it)).collect(),
-        false => service.instances().filter_map(|it| change(it)).collect(),
-    };
-    let mut copy = (!changed.is_empty()).then(|| service.clone())?;
-    changed.into_iter().for_each(|instance| copy.put(Arc::new(instance)));
-    Some(copy)
+    find: impl Fn(&Arc<Instance>) -> Option<Arc<Instance>>,
+) -> Vec<Arc<Instance>> {
+    if nodes.len() < service.health_counts().total() {
+        nodes.keys().flat_map(|name| service.on_node(name)).filter_map(find).collect()
+    } else {
+        service.instances().filter_map(find).collect()
+    }
 }

@@ -120,6 +120,11 @@ impl HealthReport {
         self.alive_at.is_some()
     }
 
+    /// Returns the number of the listed instances and causes.
+    pub fn entries(&self) -> usize {
+        self.listed.len()
+    }
+
     pub fn node_id(&self) -> Uuid {
         self.node_id
     }
