@@ -64,12 +64,12 @@ impl Shared {
         });
     }
 
-    /// Starts the tasks that prepare a permanent host for a restart.
+    /// Starts the tasks that prepare a permanent host for a restart, and announce that this agent is cut off.
     pub(super) fn stay_present(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
         if let Some(data_dir) = self.data_dir.as_ref().filter(|_| self.departure.is_configured) {
             tasks.spawn_boxed(self.registrations.remember_checks(data_dir, stop.clone()));
-            spawn_until(tasks, stop, presence::announce(self.clone()));
         }
+        spawn_until(tasks, stop, presence::announce(self.clone()));
     }
 
     /// Starts the tasks that follow the LAN pool and the WAN pool.

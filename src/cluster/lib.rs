@@ -32,6 +32,7 @@ pub mod requests;
 pub mod restore;
 mod server;
 mod servers;
+mod staleness;
 mod time;
 mod tokens;
 pub mod watch;
@@ -74,6 +75,7 @@ pub use servers::{
     known::{followed_datacenter_id, set_followed_datacenter_id, stored_datacenter_id},
     view::ServerView,
 };
+pub use staleness::Staleness;
 pub use time::clock::{now, unix_nanos};
 pub use tokens::{
     acls::{AclSettings, Acls, DownPolicy, Resolution},

@@ -40,6 +40,7 @@ pub use explain::{
     Condition, ConditionStatus, ExplainedCheck, ExplainedConnection, ExplainedInstance, ExplainedQuery,
     Explanation, ExtendedError, Response, ResponseRecord, Viewpoint, explain,
 };
+pub use fast::has_returned;
 pub use forward::{AnswerError, ForwardError, ForwardHandler, ForwardedQuery, ForwardedResponse, Forwarder};
 pub use host::{HostSettings, LINK_ADDRESS};
 pub use outage::{CatalogState, Freshness};

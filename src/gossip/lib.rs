@@ -13,6 +13,8 @@
 //!     known_datacenters  prefers the servers that were known before a restart
 //!     sweep        further pings while many members are suspected
 //!     silence      pings from servers to suspected members
+//!     neighbour    a ping to the same member each second     ping_series   pings that find a silent host
+//!     silent_hosts suspected members that DNS avoids
 //!     idle         fewer timers while there is nothing to send
 //!     congestion   fewer packets while the host is overloaded
 //!     events       user events and queries         recent_events     events that were received already
@@ -61,7 +63,8 @@ pub use driver::light::LightPools;
 pub use driver::{BindError, KEYLESS, MEMBER_NOT_VERIFIED, MEMBERS_NOT_SAVED};
 pub use keyring::{Key, Keyring, Operation, ParseKeyError, Refusal, Report};
 pub use machine::{
-    Effect, Machine, PoolEvent, Query, RequestError, RequestId, TooLarge, UnknownMember, UserEvent,
+    Effect, IsReturned, Machine, PingOutcome, PoolEvent, Query, RequestError, RequestId, TooLarge,
+    UnknownMember, UserEvent,
 };
 pub use member::{Member, Members, Status, Tags};
 pub use pool::{Pool, PoolEnded};

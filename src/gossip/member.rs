@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc};
 
+use crate::presence::Presence;
 use lictor_catalog::{Key, Text};
 
 /// The members of a pool, by lower-case name.
@@ -55,10 +56,18 @@ impl fmt::Display for Status {
 impl Member {
     /// The tag that a server has while it lacks a leader.
     pub const NO_LEADER_TAG: &str = "lictor_no_leader";
+    /// The tag that replaces [`Presence::CutOff`] on a host that is not permanent.
+    pub const CUT_OFF_TAG: &str = "lictor_cut_off";
 
     /// Returns whether this server has had no leader that can commit for some seconds.
     pub fn announces_no_leader(&self) -> bool {
         self.is_server() && self.tags.contains_key(Member::NO_LEADER_TAG)
+    }
+
+    /// Returns whether this member is alive, and has had no contact with a leader for some time.
+    pub fn announces_cut_off(&self) -> bool {
+        let has_tag = self.tags.contains_key(Member::CUT_OFF_TAG);
+        self.status == Status::Alive && (has_tag || Presence::of(&self.tags) == Some(Presence::CutOff))
     }
 
     pub fn tag(&self, name: &str) -> Option<&Text> {

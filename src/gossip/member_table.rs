@@ -11,6 +11,7 @@ use rand::{Rng, RngExt};
 use super::{
     identity::{Id, mix},
     member::{Member, Members, Status, Tags, is_server},
+    presence::Presence,
     settings::DATACENTER_ID,
     wire::{
         item::{PROOF_TAG, Record, are_of_tombstone},
@@ -152,6 +153,22 @@ impl MemberTable {
     pub fn clients_from(&self, key: u64) -> impl Iterator<Item = &Entry> {
         let all = self.entries.range(key..).chain(self.entries.range(..key)).map(|(_, entry)| entry);
         all.filter(|entry| entry.state.is_present() && !self.listed_servers.contains(&entry.id.key))
+    }
+
+    /// Returns the living member that follows this key. The first one follows the last.
+    pub fn next_alive(&self, key: u64) -> Option<Id> {
+        let mut all = self.entries.range(key..).chain(self.entries.range(..key)).map(|(_, entry)| entry);
+        all.find(|entry| entry.id.key != key && entry.state == State::Alive).map(|entry| entry.id)
+    }
+
+    /// Returns the name of a member in lower case.
+    pub fn folded_name(&self, key: u64) -> Option<&Key> {
+        Some(&self.get(key)?.record.as_ref()?.key)
+    }
+
+    pub fn announces_restart(&self, key: u64) -> bool {
+        let record = self.get(key).and_then(|entry| entry.record.as_ref());
+        record.is_some_and(|record| Presence::of(&record.tags) == Some(Presence::Restarting))
     }
 
     /// Returns whether [`MemberTable::members`] has changed since the last call.

@@ -1,7 +1,7 @@
 //! Handle of a gossip pool: members, events, and requests such as join and leave. The work is done by one
 //! task, see [`super::driver`].
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
 use tokio::{
     sync::{broadcast, mpsc, oneshot, watch},
@@ -10,8 +10,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Control, Counters, EndReason, JoinOutcome, Key, Members, Operation, Report, StartError, Tags, TooLarge,
-    Traffic, UnknownMember, UserEvent,
+    Control, Counters, EndReason, IsReturned, JoinOutcome, Key, Members, Operation, PingOutcome, Report,
+    StartError, Tags, TooLarge, Traffic, UnknownMember, UserEvent,
     driver::{
         self,
         interface::{Request, Settings, Shared},
@@ -61,6 +61,16 @@ impl Pool {
         self.shared.members.clone()
     }
 
+    /// Returns the names of the members whose hosts are silent, in lower case. They are suspected, or have just failed.
+    /// In a small pool, this member examines only those for which `is_returned` holds. It runs on the thread of gossip.
+    pub async fn silent_hosts(
+        &self,
+        is_returned: IsReturned,
+    ) -> watch::Receiver<BTreeSet<lictor_catalog::Key>> {
+        let _has_ended = self.requests.send(Request::SetReturnedHosts(is_returned)).await;
+        self.shared.silent_hosts.subscribe()
+    }
+
     /// Returns whether the other members have accepted this one. This is false while it has met none, and after they
     /// have refused its name or node ID.
     pub fn admitted(&self) -> watch::Receiver<bool> {
@@ -69,7 +79,7 @@ impl Pool {
 
     /// Returns whether a member responds to a ping over TCP within the probe interval. It may be a failed member.
     /// The timeout is shorter if the member has just failed, and the last pings of this server have timed out.
-    pub async fn ping(&self, name: Text) -> bool {
+    pub async fn ping(&self, name: Text) -> PingOutcome {
         self.request(|reply| Request::Ping { name, reply }).await.unwrap_or_default()
     }
 

@@ -1,8 +1,8 @@
 //! The tag with which a permanent host says what its silence means.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use crate::member::Tags;
+use lictor_catalog::Text;
 
 /// The state of a host that is expected until an operator removes it. Other members never forget that it has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ impl Presence {
     pub const TAG: &str = "lictor_host";
 
     /// Returns `None` if the member is not a permanent host.
-    pub fn of(tags: &Tags) -> Option<Presence> {
+    pub fn of(tags: &BTreeMap<Text, Text>) -> Option<Presence> {
         let value = tags.get(Presence::TAG)?;
         let known =
             [Presence::CutOff, Presence::Restarting].into_iter().find(|state| *state.as_str() == **value);

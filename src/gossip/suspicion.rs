@@ -42,6 +42,20 @@ impl Votes {
         Votes { generation, incarnation, from: Vec::new(), forwarded: 0, at }
     }
 
+    /// Returns whether the votes are about this identity, and it has not refuted them with a later incarnation.
+    pub fn apply_to(&self, id: &Id, incarnation: u16) -> bool {
+        self.generation == id.generation && self.incarnation >= incarnation
+    }
+
+    pub fn count(&self) -> usize {
+        self.from.len()
+    }
+
+    /// Returns whether the host has refused the connection of a voter.
+    pub fn has_refusal(&self) -> bool {
+        self.from.iter().any(|(_, refused)| *refused)
+    }
+
     /// Adds a vote, and returns whether it contains new information.
     pub fn add(&mut self, from: u64, refused: bool) -> bool {
         if let Some((_, known)) = self.from.iter_mut().find(|(voter, _)| *voter == from) {

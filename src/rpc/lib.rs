@@ -55,6 +55,7 @@ mod round_trip;
 mod rows;
 mod sender;
 mod servers;
+mod stale_reason;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -88,4 +89,5 @@ pub use replica::{ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, pack_ro
 pub use replica_connection::ReplicaStream;
 pub use rows::Rows;
 pub use servers::Address;
+pub use stale_reason::StaleReason;
 pub use write_event::{Actor, SharedEvents, WriteEvent};

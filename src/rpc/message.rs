@@ -371,6 +371,8 @@ pub struct Description {
     pub report: Report,
     /// Time for which no member has responded to its gossip.
     pub gossip_silence_millis: u64,
+    /// Whether it leads, and holds back the failures of members that do not respond over TCP either.
+    pub holds_back_failures: bool,
 }
 
 /// The proxies that have an xDS stream to a server. A request contains only the version that the leader has.

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio_stream::Stream;
 use uuid::Uuid;
 
+use crate::stale_reason::StaleReason;
 use lictor_catalog::{Indexes, ReadScope, ReplicaRow, Secret, Text, msgpack};
 
 /// Requests the changes of the catalog since an index.
@@ -72,6 +73,9 @@ pub struct ReplicaEnd {
     /// Whether a new leader has yet to write failures that the server leaves out of its own DNS responses.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_failures: bool,
+    /// Why the catalog of the server is stale. `None` if it is current.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stale_reason: Option<StaleReason>,
     /// Digest that the replica must have with this batch. Only some batches have one.
     pub digest: Option<u64>,
     /// The network coordinates that have changed since the last batch on this connection. They are sent only while the

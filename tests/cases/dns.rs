@@ -14,6 +14,7 @@
 //! coordinate ash 0.5                                 network coordinate of a node, in seconds
 //! in dc2 node wan1 10.2.0.21                         any of these lines for the catalog of another datacenter
 //! entry {"Kind":…,DNS}                               config entry in JSON; `DNS` is the opt-in to traffic rules
+//! silent ash birch                                   hosts that gossip finds silent
 //! zones tests/zones                                  directory of zone files; the built-in zones are added
 //! set udp_answer_limit 8                             setting
 //! clock runs                                         for a case that needs a timer; otherwise no time passes
@@ -51,8 +52,9 @@ use hickory_proto::{
     rr::{DNSClass, Name, RData, Record, RecordType, rdata::opt::EdnsOption},
 };
 use lictor_catalog::{
-    Catalog, Check, Command, Coordinate, EntryWrite, Locality, Map, NamedPort, Node, NodeCoordinate, Proxy,
-    Query as PreparedQuery, QueryWrite, Register, Secret, Service, ServiceAddress, Target, Text, Weights,
+    Catalog, Check, Command, Coordinate, EntryWrite, FailedHosts, Locality, Map, NamedPort, Node,
+    NodeCoordinate, Proxy, Query as PreparedQuery, QueryWrite, Register, Secret, Service, ServiceAddress,
+    Target, Text, Weights,
 };
 use lictor_dns::{
     AnswerError, CatalogState, Client, Datacenter, Datacenters, ForwardError, ForwardHandler, ForwardedQuery,
@@ -86,6 +88,7 @@ struct Case {
     /// Domains with their own recursor, and its script.
     forward: Vec<(String, Script)>,
     zones: StaticZones,
+    hosts: FailedHosts,
     needs_timers: bool,
     queries: Vec<(Question, Vec<String>)>,
 }
@@ -214,6 +217,7 @@ impl Case {
             others: BTreeMap::new(),
             settings,
             zones: StaticZones::default(),
+            hosts: FailedHosts::default(),
             recursors: Vec::new(),
             fallback: Vec::new(),
             forward: Vec::new(),
@@ -295,6 +299,10 @@ impl Case {
                 let mut files = ZoneFiles::default();
                 files.read(&[directory.into()], &["consul."], true);
                 self.zones = files.zones(self.recursors.is_empty());
+            }
+            ["silent", nodes @ ..] => {
+                let silent = nodes.iter().map(|node| (lictor_catalog::fold_key(&(*node).into()), None));
+                self.hosts = FailedHosts::default().with_silent(silent.collect());
             }
             ["clock", "runs"] => self.needs_timers = true,
             ["set", key, value] => self.set(key, value),
@@ -860,6 +868,7 @@ impl Servers {
             let mut out = Vec::new();
             let view =
                 View { datacenters: &datacenters, ..View::new(Some(catalog), settings, zones, current) };
+            let view = View { failed_hosts: Some(&case.hosts), ..view };
             match responder.respond(&view, &question.client, &question.packet, &mut out) {
                 Outcome::Answered => replies.push((name, Some(out))),
                 Outcome::NoResponse => replies.push((name, None)),
@@ -873,6 +882,8 @@ impl Servers {
         self.published.catalog.store(Some(Arc::new(catalog.clone())));
         self.published.settings.store(Arc::new(settings.clone()));
         self.published.zones.store(Arc::new(zones.clone()));
+        self.published.failed_hosts.store(Arc::new(case.hosts.clone()));
+        self.published.freshness.set_has_corrections(!case.hosts.is_empty());
         self.published.datacenters.store(Arc::new(datacenters));
         for (name, (published, _)) in &self.others.0 {
             let catalog = if name == "dc1" { Some(catalog) } else { case.others.get(name) };

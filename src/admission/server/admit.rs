@@ -328,7 +328,7 @@ impl Admissions {
     /// Returns whether a member is this server, or responds to a ping.
     async fn responds(&self, node: &Text) -> bool {
         node.eq_ignore_ascii_case(&self.context.cluster.identity().node_name)
-            || self.context.pool.ping(node.clone()).await
+            || self.context.pool.ping(node.clone()).await.responds()
     }
 
     /// Waits a moment until this server has a token. Another datacenter must copy it before the new agent can use it.

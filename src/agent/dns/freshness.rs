@@ -1,9 +1,6 @@
-//! Reports to the DNS server how up to date the catalog of this agent is.
+//! Reports to the DNS server whether the catalogs of this agent are stale, and whether it may still use them.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use tokio::{
@@ -11,13 +8,14 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use lictor_cluster::{ReplicaState, Server};
+use lictor_cluster::{ReplicaState, Server, Staleness};
 use lictor_dns::{self as dns, CatalogState, Freshness};
 use lictor_io::{
     clock::next_round,
     health_timers::{MAX_STALE_MIN, REPLICA_LAG_MAX},
 };
 use lictor_raft::Leadership;
+use lictor_rpc::StaleReason;
 
 /// Interval at which a server that catches up with its leader checks whether it is done.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -30,28 +28,27 @@ pub async fn follow(server: Arc<Server>, freshness: Arc<Freshness>) {
     let (mut leadership, mut follows_since) = (raft.leadership(), None);
     loop {
         let current = *leadership.borrow_and_update();
-        let (has_leader, follows) =
-            (current != Leadership::None, matches!(current, Leadership::Follows { .. }));
-        let is_recent = raft.catalog_age().is_some_and(|age| age <= REPLICA_LAG_MAX);
+        let follows = matches!(current, Leadership::Follows { .. });
+        let staleness = server.staleness();
+        server.pass_on_staleness(staleness);
+
         // After an outage, the gossip of a new leader may still have living hosts as failed, or lack a failure. So a server
         // first gets time to catch up, before it forwards queries to that leader.
         follows_since = follows.then(|| follows_since.unwrap_or_else(Instant::now));
         let has_had_time = follows_since.is_some_and(|since| since.elapsed() >= REPLICA_LAG_MAX);
-        let lags = follows && !is_recent && (has_had_time && raft.is_complete() || raft.is_disk_exhausted());
-        let state = match (raft.is_complete(), is_recent && raft.fresh().load(Ordering::Acquire)) {
-            // The leader answers for a server that lacks its entries, for example because the disk is full.
-            _ if lags => CatalogState::Forwarded,
-            (false, _) => CatalogState::Incomplete,
-            (true, false) => CatalogState::Stale,
-            (true, true) if raft.stuck_for().is_some() || server.has_leader_without_gossip() => {
-                CatalogState::Stale
-            }
-            (true, true) => CatalogState::Current,
+        let cannot_catch_up = follows && raft.is_disk_exhausted();
+        let state = match staleness.reason() {
+            // The leader answers for a server that lacks its entries.
+            Some(StaleReason::Lags) if has_had_time || cannot_catch_up => CatalogState::Forwarded,
+            Some(StaleReason::Starting) if cannot_catch_up => CatalogState::Forwarded,
+            Some(StaleReason::Starting) => CatalogState::Incomplete,
+            _ => state_for(staleness),
         };
         if freshness.of_catalog() != state {
             freshness.set(state);
         }
-        let catches_up = has_leader && matches!(state, CatalogState::Incomplete | CatalogState::Stale);
+        let catches_up =
+            current != Leadership::None && matches!(state, CatalogState::Incomplete | CatalogState::Stale);
         let wait = if catches_up { CHECK_INTERVAL } else { LAG_INTERVAL };
         if let Ok(Err(_)) = timeout(wait, leadership.changed()).await {
             // Raft has stopped.
@@ -69,9 +66,10 @@ pub async fn follow_replica(
     loop {
         let (now, replica) = (Instant::now(), *state.borrow_and_update());
         let (catalog_state, until) = replica_state(&replica, &settings.load(), now);
-        // After an outage, the replica counts as current only once the new leader has written which hosts failed.
-        let is_early = replica.lacks_failures_since.is_some() && catalog_state == CatalogState::Current;
-        if freshness.of_catalog() != catalog_state && !is_early {
+        // The servers of that datacenter leave the failed hosts out, so their responses are better than this replica.
+        let keeps_forwarding = freshness.of_catalog() == CatalogState::Forwarded
+            && replica.staleness(now) == Staleness::Stale(StaleReason::FailuresNotWritten);
+        if freshness.of_catalog() != catalog_state && !keeps_forwarding {
             freshness.set(catalog_state);
         }
         // Settings may change, too.
@@ -100,9 +98,16 @@ fn replica_state(
     if replica.is_unusable || !settings.allow_stale || age.is_none_or(|age| age > max_stale) {
         return (CatalogState::Forwarded, None);
     }
-    match replica.current_until().filter(|until| *until > now) {
-        Some(until) => (CatalogState::Current, Some(until)),
-        None => (CatalogState::Stale, replica.confirmed.map(|confirmed| confirmed + settings.max_stale)),
+    let expiry = replica.confirmed.map(|confirmed| confirmed + settings.max_stale);
+    (state_for(replica.staleness(now)), replica.current_until().filter(|until| *until > now).or(expiry))
+}
+
+/// Returns the state of a catalog from which this agent answers.
+fn state_for(staleness: Staleness) -> CatalogState {
+    match staleness {
+        Staleness::Current => CatalogState::Current,
+        Staleness::Stale(StaleReason::FailuresHeldBack) => CatalogState::LacksFailures,
+        Staleness::Stale(_) => CatalogState::Stale,
     }
 }
 

@@ -23,7 +23,7 @@ pub async fn open_when_ready(cluster: Arc<Cluster>, published: Published, serves
 
 fn can_answer(cluster: &Cluster, published: &Published) -> bool {
     match published.freshness.of_catalog() {
-        CatalogState::Current => {
+        CatalogState::Current | CatalogState::LacksFailures => {
             published.catalog.load().is_some() && cluster.raft().is_none_or(Raft::is_complete)
         }
         CatalogState::Forwarded => cluster.client().is_none_or(|client| client.has_reached_a_server()),

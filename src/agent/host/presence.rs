@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{gossip::health_reports::is_cut_off, shared::Shared};
 use lictor_catalog::fold;
-use lictor_gossip::Presence;
+use lictor_gossip::{Member, Presence};
 use lictor_io::clock::next_round;
 use lictor_local::{Cause, SPREAD_TIME};
 
@@ -95,10 +95,11 @@ impl Shared {
     }
 }
 
-/// Keeps the tag of a permanent host current, until its agent restarts.
+/// Announces whether this agent is cut off from the servers, until it restarts.
 pub async fn announce(shared: Arc<Shared>) {
     let mut cut_off_since = Instant::now();
     let mut announced = None;
+    let mut has_cut_off_tag = false;
     let follow = async {
         loop {
             let cluster = &shared.cluster;
@@ -113,7 +114,7 @@ pub async fn announce(shared: Arc<Shared>) {
                 true => CUT_OFF_TIME,
                 false => CLIENT_CUT_OFF_TIME + CUT_OFF_TIME_PER_MEMBER * cluster.member_count() as u32,
             };
-            let stays_cut_off = is_cut_off && announced == Some(Presence::CutOff);
+            let stays_cut_off = is_cut_off && (has_cut_off_tag || announced == Some(Presence::CutOff));
             let presence = if stays_cut_off || cut_off_since.elapsed() >= wait {
                 Presence::CutOff
             } else {
@@ -121,6 +122,13 @@ pub async fn announce(shared: Arc<Shared>) {
             };
             if shared.is_permanent() && announced.replace(presence) != Some(presence) {
                 shared.set_presence(presence).await;
+            }
+            // If a health report leaves no space for the tag, the next round tries again.
+            let needs_tag = presence == Presence::CutOff && !shared.is_permanent();
+            let set_tag =
+                || shared.membership.pool.set_tag(Member::CUT_OFF_TAG.into(), needs_tag.then(|| "1".into()));
+            if needs_tag != has_cut_off_tag && set_tag().await == Ok(Ok(())) {
+                has_cut_off_tag = needs_tag;
             }
             next_round(CHECK_INTERVAL).await;
         }

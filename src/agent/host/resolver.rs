@@ -6,7 +6,7 @@ use tokio::{process::Command, time::timeout};
 
 use super::resolv_conf::HostRecursors;
 use lictor_cluster::problems::Code;
-use lictor_dns::{CatalogState, HttpsQueries, Published, has_preferences};
+use lictor_dns::{HttpsQueries, Published, has_preferences};
 use lictor_io::{clock::next_round, driver::Driver, net::lookup, supervisor::Supervisor};
 
 /// Time between two lookups through the resolver of the host.
@@ -56,8 +56,7 @@ pub(crate) async fn watch_programs(host: Arc<HostRecursors>, published: Publishe
             weighted.succeeded();
         }
         // A wrong file and an agent that cannot answer are other problems.
-        let can_answer =
-            published.freshness.of_catalog() == CatalogState::Current && published.catalog.load().is_some();
+        let can_answer = published.freshness.has_all_writes() && published.catalog.load().is_some();
         result = if host.is_connected() && can_answer { look_up(&settings.domain).await } else { Ok(()) };
         connected.report(&result);
     }

@@ -39,6 +39,9 @@ pub struct AgentOverview {
 pub struct Freshness {
     pub age_seconds: u64,
     pub current: bool,
+    /// Why it is not current, in words that can follow "because".
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<&'static str>,
 }
 
 /// The response of `/v1/agent/reload` with the parameter `changes`.

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::ClientAgent;
-use crate::replica::ReplicaState;
+use crate::{replica::ReplicaState, staleness::Staleness};
 use lictor_catalog::Subscribe;
 
 /// Longest time that a write is delayed until the replica of this agent shows it.
@@ -31,9 +31,18 @@ impl ClientAgent {
     /// while no server responds.
     pub fn connected_until(&self) -> Option<Instant> {
         let state = *self.replica.state().borrow();
-        // Without a replica, this agent sends each query to a server.
-        let is_forwarding = state.is_unusable && self.rpc.problem().is_none();
-        if is_forwarding { Some(Instant::now() + CALL_INTERVAL) } else { state.current_until() }
+        if self.is_forwarding(&state) { Some(Instant::now() + CALL_INTERVAL) } else { state.current_until() }
+    }
+
+    /// Returns whether the answers of this agent are stale. A server marks the answers to forwarded queries itself.
+    pub(crate) fn staleness(&self) -> Staleness {
+        let state = *self.replica.state().borrow();
+        if self.is_forwarding(&state) { Staleness::Current } else { state.staleness(Instant::now()) }
+    }
+
+    /// Returns whether this agent has no usable replica, and a server responds to its queries.
+    fn is_forwarding(&self, state: &ReplicaState) -> bool {
+        state.is_unusable && self.rpc.problem().is_none()
     }
 
     /// Returns once this client agent has had no server that sends all changes for `wait`.

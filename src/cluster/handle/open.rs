@@ -134,6 +134,7 @@ impl Cluster {
                 default_intention_policy: Default::default(),
                 ignored_keys: Mutex::default(),
                 cut_off_hosts: Mutex::default(),
+                lacks_reports: Default::default(),
                 export_refused_at: Mutex::default(),
             };
             Ok((Arc::new(cluster), ClusterTasks { raft: raft_task, rpc, stop }))

@@ -2,7 +2,11 @@
 
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use tokio::{sync::watch, time::Instant};
@@ -14,6 +18,7 @@ use crate::{
     replica::Replica,
     server::Server,
     servers::{known::OwnDatacenter, view::ServerView},
+    staleness::Staleness,
     tokens::{acls::Acls, agent::AgentTokens, resolver::TokenResolver},
 };
 use lictor_catalog::{Text, acl::DefaultPolicy};
@@ -21,7 +26,7 @@ use lictor_gossip::Members;
 use lictor_io::{shortage::Shortage, supervisor::Supervisor};
 use lictor_raft::Raft;
 use lictor_rpc as rpc;
-use lictor_rpc::Failure;
+use lictor_rpc::{Failure, StaleReason};
 
 /// The servers of this agent's datacenter. On a server, Raft runs in this process. A client agent sends requests to
 /// servers over RPC.
@@ -50,6 +55,8 @@ pub struct Cluster {
     pub(crate) ignored_keys: Mutex<Vec<String>>,
     /// The hosts that report health by gossip, because they have no contact with the leader.
     pub(crate) cut_off_hosts: Mutex<Vec<Text>>,
+    /// Whether the catalog lacks changes that hosts have reported by gossip during an outage.
+    pub(crate) lacks_reports: AtomicBool,
     /// When this server has last refused to export the ACLs to a datacenter with older servers.
     pub(crate) export_refused_at: Mutex<Option<Instant>>,
 }
@@ -77,6 +84,30 @@ impl Cluster {
     /// Sets the hosts that report health by gossip although there is a leader. They are reported as problems.
     pub fn set_cut_off_hosts(&self, names: &[Text]) {
         names.clone_into(&mut lictor_io::mutex::lock(&self.cut_off_hosts));
+    }
+
+    pub fn set_lacks_reports(&self, lacks_reports: bool) {
+        self.lacks_reports.store(lacks_reports, Ordering::Relaxed);
+    }
+
+    /// Returns whether the answers of this agent about its own datacenter are stale.
+    pub fn staleness(&self) -> Staleness {
+        let of_catalog = match &self.role {
+            Role::Server(server) => server.staleness(),
+            Role::Client(client) => client.staleness(),
+        };
+        if of_catalog == Staleness::Current && self.lacks_reports.load(Ordering::Relaxed) {
+            return Staleness::Stale(StaleReason::ReportsNotWritten);
+        }
+        of_catalog
+    }
+
+    /// Returns the time since the catalog of this agent had all confirmed writes. `None` if it has no usable catalog.
+    pub fn catalog_age(&self) -> Option<Duration> {
+        match &self.role {
+            Role::Server(server) => server.raft().catalog_age(),
+            Role::Client(client) => client.replica().state().borrow().usable_age(),
+        }
     }
 
     /// Returns the server. `None` on a client agent.

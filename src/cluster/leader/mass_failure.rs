@@ -16,6 +16,7 @@ use std::{
 };
 
 use lictor_catalog::Key;
+use lictor_gossip::PingOutcome;
 
 /// Settings of the detection. It is off if any of them is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,11 +52,6 @@ impl Default for MassFailure {
 impl MassFailure {
     fn is_off(&self) -> bool {
         self.percent == 0 || self.members_min == 0 || self.confirm_after.is_zero()
-    }
-
-    /// Returns whether a pool is large enough for a mass failure. `members` includes the leader.
-    pub(super) fn is_possible(&self, members: usize) -> bool {
-        !self.is_off() && members > self.members_min
     }
 
     /// Returns whether `failed` failures are a mass failure, if `alive` members are left.
@@ -99,8 +95,8 @@ pub struct StatusChanges {
 #[derive(Debug)]
 struct Failure {
     is_client: bool,
-    /// Whether the member responded to the last ping.
-    responds: bool,
+    /// The outcome of its ping in the last round. `None` if it was not pinged.
+    outcome: Option<PingOutcome>,
     /// `None` until the first round of pings has ended.
     doubt: Option<Doubt>,
 }
@@ -136,7 +132,7 @@ impl MassFailureDetector {
     /// Records the failure of a healthy member.
     pub fn member_failed(&mut self, key: &Key, is_client: bool, now: Instant) {
         if !self.settings.is_off() {
-            self.failures.insert(key.clone(), Failure { is_client, responds: false, doubt: None });
+            self.failures.insert(key.clone(), Failure { is_client, outcome: None, doubt: None });
             self.next_round = Some(now);
         }
     }
@@ -162,7 +158,9 @@ impl MassFailureDetector {
     pub fn start_round(&mut self, mut census: Census) -> Vec<Key> {
         let mut failed: Vec<(&Key, &Failure)> = self.failures.iter().collect();
         self.random.shuffle(&mut failed);
-        failed.sort_by_key(|(_, failure)| (!failure.responds, failure.doubt.is_some()));
+        failed.sort_by_key(|(_, failure)| {
+            (failure.outcome != Some(PingOutcome::Responds), failure.doubt.is_some())
+        });
         let alive_clients = census.clients.len();
         let may_be_cut_off =
             self.cut_off_at.is_some() || alive_clients + failed.len() >= self.settings.members_min;
@@ -176,17 +174,17 @@ impl MassFailureDetector {
         pinged
     }
 
-    /// Decides about the failures of a round. `responding` has the members that responded to their ping. `burst` is
-    /// the longest time between two failures that have the same cause.
+    /// Decides about the failures of a round. `burst` is the longest time between two failures that have the same cause.
     pub fn finish_round(
         &mut self,
-        responding: &BTreeSet<Key>,
+        outcomes: &BTreeMap<Key, PingOutcome>,
         burst: Duration,
         now: Instant,
     ) -> StatusChanges {
         let mut changes = StatusChanges::default();
         let Some(round) = self.round.take() else { return changes };
-        if self.is_cut_off(&round, responding) {
+        let responds = |key: &Key| outcomes.get(key) == Some(&PingOutcome::Responds);
+        if self.is_cut_off(&round, responds) {
             self.cut_off_at = Some(now);
         }
         self.cut_off_at.take_if(|at| now >= *at + RECOVERY_TIME);
@@ -194,8 +192,8 @@ impl MassFailureDetector {
         let (has_new, confirm_after) = (round.failed.iter().any(is_new), self.settings.confirm_after);
         for key in round.failed {
             let Some(failure) = self.failures.get_mut(&key) else { continue };
-            failure.responds = responding.contains(&key);
-            let has_evidence = failure.responds || (failure.is_client && self.cut_off_at.is_some());
+            failure.outcome = outcomes.get(&key).copied();
+            let has_evidence = responds(&key) || (failure.is_client && self.cut_off_at.is_some());
             match &mut failure.doubt {
                 None if has_evidence => {
                     failure.doubt = Some(Doubt { since: now, last_failure: now });
@@ -221,13 +219,13 @@ impl MassFailureDetector {
     }
 
     /// Returns whether the leader reaches almost no client agent, of enough for a mass failure.
-    fn is_cut_off(&self, round: &Round, responding: &BTreeSet<Key>) -> bool {
-        let sampled = round.sample.iter().filter(|key| responding.contains(*key)).count();
+    fn is_cut_off(&self, round: &Round, responds: impl Fn(&Key) -> bool) -> bool {
+        let sampled = round.sample.iter().filter(|key| responds(key)).count();
         let alive_reached =
             (round.alive_clients * sampled).checked_div(round.sample.len()).unwrap_or(round.alive_clients);
         let is_client = |key: &&Key| self.failures.get(*key).is_some_and(|failure| failure.is_client);
         let failed = round.failed.iter().filter(is_client);
-        let reached = alive_reached + failed.clone().filter(|key| responding.contains(*key)).count();
+        let reached = alive_reached + failed.clone().filter(|key| responds(key)).count();
         let clients = round.alive_clients + failed.count();
         let others = round.alive.saturating_sub(round.alive_clients);
         // Members that an operator confirms or removes do not end the doubts about the others.
@@ -243,6 +241,14 @@ impl MassFailureDetector {
 
     pub fn is_unconfirmed(&self, key: &str) -> bool {
         self.failures.get(key).is_some_and(|failure| failure.doubt.is_some())
+    }
+
+    /// Returns whether most hosts with unconfirmed failures are silent over TCP, too. If they respond, or refuse the
+    /// connection, their programs may still run.
+    pub fn holds_back_silent_hosts(&self) -> bool {
+        let doubted = self.failures.values().filter(|failure| failure.doubt.is_some());
+        let outcomes = doubted.filter_map(|failure| failure.outcome);
+        2 * outcomes.clone().filter(|outcome| *outcome == PingOutcome::Silent).count() > outcomes.count()
     }
 
     /// Returns the members with unconfirmed failures, sorted by name.

@@ -19,7 +19,7 @@ use super::{
     },
 };
 use lictor_catalog::{Catalog, Command, HealthReport, Key, NodeEntry, fold};
-use lictor_gossip::{self as gossip, Members};
+use lictor_gossip::{self as gossip, Members, PingOutcome};
 use lictor_io::health_timers::{
     DOUBT_DELAY, REMOVE_AGAIN_AFTER, REPORT_DELAY, UNKNOWN_CRITICAL_AFTER, UNKNOWN_REMOVED_AFTER,
 };
@@ -259,11 +259,11 @@ impl MemberReconciler {
         Some(self.detector.start_round(Census { alive: alive.len(), clients }))
     }
 
-    /// Takes the members that have responded to a round of pings, and returns the events to log.
-    pub fn pinged(&mut self, responding: &BTreeSet<Key>, now: Instant) -> Vec<Notice> {
+    /// Takes the outcomes of a round of pings, and returns the events to log.
+    pub fn pinged(&mut self, outcomes: &BTreeMap<Key, PingOutcome>, now: Instant) -> Vec<Notice> {
         let burst = self.suspicion.longest(self.members.len());
         let StatusChanges { unconfirmed, confirmed, certain } =
-            self.detector.finish_round(responding, burst, now);
+            self.detector.finish_round(outcomes, burst, now);
         let first = unconfirmed.first().cloned();
         let mut notices =
             Vec::from_iter(first.map(|first| Notice::Unconfirmed { members: unconfirmed.len(), first }));
@@ -292,6 +292,10 @@ impl MemberReconciler {
 
     pub fn unconfirmed(&self) -> Vec<Key> {
         self.detector.unconfirmed()
+    }
+
+    pub fn holds_back_silent_hosts(&self) -> bool {
+        self.detector.holds_back_silent_hosts()
     }
 
     /// Returns the time at which `judge` must run again.

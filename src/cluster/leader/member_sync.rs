@@ -1,7 +1,7 @@
 //! Registers members in the catalog. [`MemberReconciler`] decides what to write; this file does the I/O.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{server::poll::Poll, time::clock::now};
 use lictor_catalog::{Key, Subscribe, Topic, Watcher, fold};
-use lictor_gossip::{Members, Pool, Status};
+use lictor_gossip::{Members, PingOutcome, Pool, Status};
 use lictor_io::{mutex::lock, task::SpawnBoxed};
 use lictor_raft::{ProposeError, ServerId};
 
@@ -49,7 +49,6 @@ struct Inner {
     pool: Option<Pool>,
     /// The latest descriptions of the other servers, from which a successor is chosen.
     poll: Poll,
-    mass_failure: MassFailure,
     reconciler: Mutex<MemberReconciler>,
     /// Notified when an operator has confirmed failures, or a member must be compared again.
     has_work: Notify,
@@ -70,8 +69,7 @@ struct Witnesses {
 /// The result of a round of pings.
 #[derive(Default)]
 struct Pinged {
-    /// The members that count as responding.
-    responding: BTreeSet<Key>,
+    outcomes: BTreeMap<Key, PingOutcome>,
     /// Whether none of the checked members has responded, and too few witnesses have. A majority still follows this
     /// leader in Raft, so the fault is in its own gossip.
     is_cut_off: bool,
@@ -100,7 +98,6 @@ impl MemberSync {
             own: name,
             pool,
             poll,
-            mass_failure: detector,
             reconciler: Mutex::new(reconciler),
             has_work: Notify::new(),
             handed_over_at: Mutex::default(),
@@ -126,9 +123,9 @@ impl MemberSync {
         lock(&self.0.reconciler).unconfirmed()
     }
 
-    /// Returns whether a pool with this number of members is large enough for a mass failure.
-    pub(crate) fn allows_mass_failure(&self, members: usize) -> bool {
-        self.0.mass_failure.is_possible(members)
+    /// Returns whether the hosts with unconfirmed failures are silent over TCP, too.
+    pub(crate) fn holds_back_silent_hosts(&self) -> bool {
+        lock(&self.0.reconciler).holds_back_silent_hosts()
     }
 
     /// Writes changes of the members to the catalog until `ended` is cancelled. `registered` is notified once this
@@ -198,8 +195,8 @@ impl MemberSync {
                 pinged = pings.join_next(), if !pings.is_empty() => {
                     // Members may have recovered in the meantime.
                     lock(&self.0.reconciler).follow(&members.borrow_and_update(), &term.catalog(), now());
-                    let Pinged { responding, is_cut_off } = pinged.and_then(Result::ok).unwrap_or_default();
-                    self.pinged(&responding);
+                    let Pinged { outcomes, is_cut_off } = pinged.and_then(Result::ok).unwrap_or_default();
+                    self.pinged(&outcomes);
                     if is_cut_off {
                         self.hand_over(term);
                     }
@@ -248,8 +245,8 @@ impl MemberSync {
         term.hand_over(successor);
     }
 
-    fn pinged(&self, responding: &BTreeSet<Key>) {
-        let notices = lock(&self.0.reconciler).pinged(responding, now());
+    fn pinged(&self, outcomes: &BTreeMap<Key, PingOutcome>) {
+        let notices = lock(&self.0.reconciler).pinged(outcomes, now());
         for notice in notices {
             match notice {
                 Notice::Unconfirmed { members, first } => tracing::warn!(
@@ -323,19 +320,17 @@ async fn ping(pool: Option<Pool>, members: Vec<Key>, witnesses: Witnesses) -> Pi
     let (outcomes, reaches_voter) = tokio::join!(of_members, reaches(&pool, &voters, 1));
     let is_cut_off = !voters.is_empty()
         && !reaches_voter
-        && !outcomes.contains(&true)
+        && !outcomes.contains(&PingOutcome::Responds)
         && !reaches(&pool, &others, needed).await;
-    let responding = members
-        .into_iter()
-        .zip(outcomes)
-        .filter_map(|(key, responds)| (responds || is_cut_off).then_some(key));
-    Pinged { responding: responding.collect(), is_cut_off }
+    let outcomes =
+        outcomes.into_iter().map(|outcome| if is_cut_off { PingOutcome::Responds } else { outcome });
+    Pinged { outcomes: members.into_iter().zip(outcomes).collect(), is_cut_off }
 }
 
 /// Pings members at once, and returns as soon as `needed` of them have responded. Returns false if fewer do.
 async fn reaches(pool: &Pool, members: &[Key], needed: usize) -> bool {
     let pings: FuturesUnordered<_> = members.iter().map(|key| pool.ping(key.clone())).collect();
-    pings.filter(|responds| std::future::ready(*responds)).take(needed).count().await == needed
+    pings.filter(|outcome| std::future::ready(outcome.responds())).take(needed).count().await == needed
 }
 
 /// Waits until the members change. Never returns if gossip has ended.

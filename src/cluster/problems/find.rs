@@ -22,7 +22,7 @@ use lictor_io::{
     supervisor::Failure,
     telemetry::Metric,
 };
-use lictor_rpc::{Problem, ProblemReport, ProblemRow};
+use lictor_rpc::{Problem, ProblemReport, ProblemRow, StaleReason};
 
 pub use crate::datacenters::problems::follows_from_lost_primary;
 
@@ -159,8 +159,9 @@ pub fn known(cluster: &Cluster) -> Vec<Problem> {
     }));
     let doubted = server.unconfirmed().len();
     if doubted > 0 {
-        let text =
-            format!("the leader doubts that members have failed, and DNS still returns {doubted} of them");
+        let text = format!(
+            "the leader doubts that members have failed, so the catalog still has {doubted} of them as healthy"
+        );
         problems.push(Problem::with_summary(Code::MassFailure, &Text::default(), text));
     }
     problems.extend(of_awaited_agents(&server.raft().catalog()));
@@ -281,16 +282,14 @@ pub fn metric(kind: Kind, problems: &[Problem]) -> Metric {
 
 /// Describes how the catalog of this server, or the replica of this client agent, lags. `None` if it is current.
 fn own_lag(cluster: &Cluster) -> Option<Problem> {
-    let Some(client) = cluster.client() else {
+    // The leader reports the failures that it has not written.
+    let reason = cluster.staleness().reason().filter(|reason| reason.may_lack_writes())?;
+    if cluster.server().is_some() {
         let age = cluster.contact().age;
-        return (age > CATALOG_AGE_MAX).then(|| lag(cluster, "the catalog of this server", age));
-    };
-    if client.connected_until().is_some_and(|until| until > Instant::now()) {
-        return None;
+        return (age > CATALOG_AGE_MAX).then(|| lag(cluster, "the catalog of this server", age, reason));
     }
-    let state = *client.replica().state().borrow();
-    Some(match state.age().filter(|_| !state.is_unusable) {
-        Some(age) => lag(cluster, "the replica of the catalog", age),
+    Some(match cluster.catalog_age() {
+        Some(age) => lag(cluster, "the replica of the catalog", age, reason),
         None => Problem::new(Code::ReplicaMissing, &cluster.identity.node_name),
     })
 }
@@ -300,7 +299,8 @@ fn lags_of_other_datacenters(cluster: &Cluster) -> impl Iterator<Item = Problem>
         let state = *datacenter.replica()?.state().borrow();
         let age = state.lacks_failures_since.or(state.confirmed)?.elapsed();
         let lags = age > REPLICA_AGE_MAX && !state.is_unusable;
-        lags.then(|| lag(cluster, &texts::other_replica(datacenter.name()), age))
+        let reason = state.staleness(Instant::now()).reason().unwrap_or(StaleReason::FailuresNotWritten);
+        lags.then(|| lag(cluster, &texts::other_replica(datacenter.name()), age, reason))
     })
 }
 
@@ -350,7 +350,9 @@ fn of_server(node: &Text, fault: Fault) -> Problem {
     Problem::new(code, node)
 }
 
-fn lag(cluster: &Cluster, what: &str, age: Duration) -> Problem {
-    let summary = format!("{what} lags: it may lack the changes of the last {} s", age.as_secs().max(1));
-    Problem::with_summary(Code::CatalogLags, &cluster.identity.node_name, summary)
+fn lag(cluster: &Cluster, what: &str, age: Duration, reason: StaleReason) -> Problem {
+    let secs = age.as_secs().max(1);
+    let text =
+        format!("{what} lags: it may lack the changes of the last {secs} s, because {}", reason.text());
+    Problem::with_text(Code::CatalogLags, &cluster.identity.node_name, text)
 }

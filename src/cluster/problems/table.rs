@@ -99,7 +99,7 @@ table! {
             "repeat those that `lictor operator primary show` lists here, and then run `lictor operator primary confirm`";
         CatalogLags = "catalog_lags",
             "the catalog of this server, or a replica on this agent, may lack recent changes",
-            "check that the servers have a leader, and test their port 8300";
+            "its text names the cause, such as a missing leader or a blocked port";
         ReplicaMissing = "replica_missing",
             "this client agent has no replica of the catalog and reaches no server",
             "`lictor info` says why";
@@ -325,7 +325,7 @@ table! {
     /// Gossip reports failed members, and the leader [doubts it](../operate/members.md#mass-failures).
     MassFailure = "mass_failure", Problem, is_counted: true {
         MassFailure = "mass_failure",
-            "the leader doubts that members have failed, and DNS still returns them",
+            "the leader doubts that members have failed, so the catalog still has them as healthy",
             "see `lictor operator confirm-failed -list`";
     }
 

@@ -40,7 +40,7 @@ use lictor_io::{
     task::spawn_blocking,
     telemetry::{Counter, Metric},
 };
-use lictor_rpc::{Failure, ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, pack_rows};
+use lictor_rpc::{Failure, ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, StaleReason, pack_rows};
 
 /// Sends changes to followers. Clones share their state.
 #[derive(Clone)]
@@ -81,6 +81,8 @@ struct Common {
     transfers: Transfers,
     /// See [`ReplicaEnd::lacks_failures`].
     lacks_failures: AtomicBool,
+    /// See [`ReplicaEnd::stale_reason`].
+    stale_reason: std::sync::Mutex<Option<StaleReason>>,
     /// See [`Feed::set_age_min`].
     age_millis_min: AtomicU64,
 }
@@ -184,6 +186,11 @@ impl Feed {
     /// Sets [`ReplicaEnd::lacks_failures`] for this feed and those of all parts.
     pub(crate) fn set_lacks_failures(&self, lacks_failures: bool) {
         self.0.common.lacks_failures.store(lacks_failures, Ordering::Relaxed);
+    }
+
+    /// Sets [`ReplicaEnd::stale_reason`] for this feed and those of all parts.
+    pub(crate) fn set_stale_reason(&self, reason: Option<StaleReason>) {
+        *lock(&self.0.common.stale_reason) = reason;
     }
 
     /// Makes the catalog count as at least this old, for this feed and those of all parts.
@@ -378,6 +385,7 @@ impl Feed {
             is_lagging,
             lacks_failures: self.0.common.lacks_failures.load(Ordering::Relaxed)
                 || self.0.source.lacks_failures(),
+            stale_reason: self.0.source.stale_reason().or(*lock(&self.0.common.stale_reason)),
             digest: batch.digests.as_ref().map(|digests| digests[&version]),
             coordinates: Bytes::new(),
         }

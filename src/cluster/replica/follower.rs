@@ -31,6 +31,7 @@ use super::{
 use crate::{
     client::node_cache::NodeCache,
     problems::Code,
+    staleness::{Facts, ReplicaFacts, Staleness, judge},
     tokens::dns::{DnsToken, MissingRights},
 };
 use lictor_catalog::{
@@ -142,12 +143,30 @@ pub struct ReplicaState {
     pub report_interval: Duration,
     /// Set in the replica of another datacenter while its new leader has yet to write that hosts have failed.
     pub lacks_failures_since: Option<Instant>,
+    /// Whether that is set, and the replica has not been current since.
+    pub awaits_failures: bool,
+    /// Why the catalog of the server was stale when it sent the last batch.
+    pub reason_of_server: Option<rpc::StaleReason>,
 }
 
 impl ReplicaState {
     /// Returns the time since the replica was confirmed to be up to date. Servers confirm this every 3 s.
     pub fn age(&self) -> Option<Duration> {
         self.confirmed.map(|confirmed| confirmed.elapsed())
+    }
+
+    /// Returns the age. `None` if the replica cannot be used.
+    pub fn usable_age(&self) -> Option<Duration> {
+        if self.is_unusable { None } else { self.age() }
+    }
+
+    pub fn staleness(&self, now: Instant) -> Staleness {
+        judge(&Facts::Replica(ReplicaFacts {
+            is_followed: self.server.is_some() && !self.is_unusable,
+            is_overdue: self.current_until().is_none_or(|until| until <= now),
+            reason_of_server: self.reason_of_server,
+            awaits_failures: self.awaits_failures,
+        }))
     }
 
     /// Returns until when the replica counts as current without a further message from its server. `None` if no
@@ -217,7 +236,7 @@ impl Replica {
             is_filtered: !scope.services.is_nil(),
             bytes: data.memory(),
             report_interval: REPLICA_REPORT_INTERVAL,
-            lacks_failures_since: None,
+            ..ReplicaState::default()
         };
         Replica(Arc::new(Shared {
             settings,

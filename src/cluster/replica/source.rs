@@ -3,11 +3,13 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::follower::Replica;
 use lictor_catalog::{ReadScope, RowKey, Subscribe};
 use lictor_raft::{Raft, publish::Published};
+use lictor_rpc::StaleReason;
 
 /// A catalog whose changes are sent to followers.
 pub trait Source: Subscribe {
@@ -36,6 +38,11 @@ pub trait Source: Subscribe {
     /// Returns whether this is a replica whose server knows of failed hosts that it still has as healthy.
     fn lacks_failures(&self) -> bool {
         false
+    }
+
+    /// Returns why this source is stale, if it is a replica.
+    fn stale_reason(&self) -> Option<StaleReason> {
+        None
     }
 
     /// Returns a number that changes when an index may get another meaning, because the catalog was replaced.
@@ -89,6 +96,10 @@ impl Source for Replica {
 
     fn lacks_failures(&self) -> bool {
         self.state().borrow().lacks_failures_since.is_some()
+    }
+
+    fn stale_reason(&self) -> Option<StaleReason> {
+        self.state().borrow().staleness(Instant::now()).reason()
     }
 
     fn generation(&self) -> u64 {

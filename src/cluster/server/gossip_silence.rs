@@ -39,7 +39,7 @@ impl GossipSilence {
 
 impl Server {
     /// Returns whether the catalog may lack failures of hosts, because the leader has no gossip.
-    pub fn has_leader_without_gossip(&self) -> bool {
+    pub(super) fn has_leader_without_gossip(&self) -> bool {
         *lock(&self.gossip_silence.of_leader) >= GOSSIP_SILENCE_MAX
     }
 
@@ -83,11 +83,6 @@ impl Server {
         let voters =
             self.raft.servers().into_iter().filter(|server| server.votes && server.id != self.raft.id());
         let mut pinged = BTreeSet::from_iter(voters.map(|voter| fold_key(&voter.peer.name)));
-        let size = members.values().filter(|member| member.status != Status::Left).count();
-        // The only voter must keep the hosts of a mass failure in DNS, and stale responses would leave them out.
-        if pinged.is_empty() && self.duties.member_sync.allows_mass_failure(size) {
-            return false;
-        }
         let own = fold_key(&self.identity.node_name);
         let running = members.iter().filter(|(key, member)| {
             **key != own
@@ -96,7 +91,7 @@ impl Server {
         });
         pinged.extend(fastrand::choose_multiple(running.map(|(key, _)| key.clone()), PINGED_MEMBERS_MAX));
         let outcomes = join_all(pinged.into_iter().map(|member| pool.ping(member))).await;
-        !outcomes.is_empty() && !outcomes.contains(&true)
+        !outcomes.is_empty() && !outcomes.iter().any(|outcome| outcome.responds())
     }
 
     fn follow_silence_of_leader(&self) {

@@ -1,6 +1,6 @@
 //! The status of all servers, as operators and other servers see it.
 
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, sync::atomic::Ordering, time::Duration};
 
 use super::{
     Server,
@@ -12,6 +12,7 @@ use crate::{
     node::identity::COMPATIBLE_VERSION,
     problems::Code,
     servers::member::server_members,
+    staleness::{Facts, ServerFacts, Staleness, judge},
     time::clock::now,
 };
 use lictor_catalog::{COMMAND_VERSION, Subscribe, Text, fold_key};
@@ -51,6 +52,30 @@ impl Server {
         lost_servers(&self.raft.catalog(), &members)
     }
 
+    /// Returns whether the answers from the catalog of this server are stale.
+    pub fn staleness(&self) -> Staleness {
+        let of_leader = self.router.leader().and_then(|leader| self.duties.voters.poll.last(leader));
+        let leader_holds_back_failures = if self.raft.is_leader() {
+            self.duties.member_sync.holds_back_silent_hosts()
+        } else {
+            of_leader.is_some_and(|leader| leader.holds_back_failures)
+        };
+        judge(&Facts::Server(ServerFacts {
+            is_complete: self.raft.is_complete(),
+            follows: matches!(*self.raft.leadership().borrow(), Leadership::Follows { .. }),
+            is_fresh: self.raft.fresh().load(Ordering::Acquire),
+            age: self.raft.catalog_age(),
+            leader_cannot_commit: self.raft.stuck_for().is_some(),
+            leader_lacks_gossip: self.has_leader_without_gossip(),
+            leader_holds_back_failures,
+        }))
+    }
+
+    /// Sets what the next batches for replicas say about the catalog of this server.
+    pub fn pass_on_staleness(&self, staleness: Staleness) {
+        self.feed.set_stale_reason(staleness.reason());
+    }
+
     /// Describes this server to another one.
     pub fn describe(&self) -> rpc::Description {
         let (stats, identity) = (self.raft.stats(), &self.identity);
@@ -73,6 +98,7 @@ impl Server {
                 .as_ref()
                 .is_some_and(|tls| tls.has_expired_certificate()),
             gossip_silence_millis: self.gossip_silence.own().as_millis() as u64,
+            holds_back_failures: self.duties.member_sync.holds_back_silent_hosts(),
             report: self.report(),
             are_servers_healthy: summary.is_healthy,
             failure_tolerance: summary.failure_tolerance,

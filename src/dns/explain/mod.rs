@@ -47,6 +47,7 @@ const REPORT_NOTES_MAX: usize = 10;
 /// Maximum size of a check's output.
 const OUTPUT_CHARS_MAX: usize = 1024;
 const ONLY_FAILED_HOSTS: &str = "gossip says that the nodes of all healthy instances have failed or left; they are answered anyway, because this agent may be the one that is cut off";
+const KEEPS_SILENT_HOST: &str = "a node has stopped responding to pings; its instances are answered anyway, because too few others would remain";
 
 /// Returns what the name in a query refers to. `None` if this agent cannot parse the name.
 pub fn subject(view: &View, forwarding: Forwarding, query: &ExplainedQuery) -> Option<Subject> {
@@ -146,6 +147,9 @@ pub fn explain(
     }));
     if findings.iter().any(|finding| finding.has_only_failed_hosts) {
         explanation.notes.push(ONLY_FAILED_HOSTS.into());
+    }
+    if findings.iter().any(|finding| finding.keeps_silent_host) {
+        explanation.notes.push(KEEPS_SILENT_HOST.into());
     }
     if findings.iter().any(|finding| finding.has_unreadable)
         || indirect::leads_to_unreadable(view, forwarding, reader, client.ip, response, &findings)
@@ -299,7 +303,7 @@ impl From<&Check> for ExplainedCheck {
 /// Returns the position of instances in the list: those that an operator should look at come first.
 fn rank(result: &InstanceResult) -> usize {
     match result {
-        InstanceResult::Unhealthy(_) => 0,
+        InstanceResult::Unhealthy(_) | InstanceResult::Silent => 0,
         InstanceResult::Hidden => 1,
         InstanceResult::NoRecord | InstanceResult::HostNotUsed | InstanceResult::HostNotResolved => 2,
         InstanceResult::Excluded(_) | InstanceResult::OutsideSubsets | InstanceResult::OutsideArea(_) => 3,

@@ -45,6 +45,10 @@ impl ReasonContext<'_> {
             InstanceResult::NotChosen if self.finding.target.is_some() && self.answered == 0 => {
                 "this response comes from another target of the traffic rules".into()
             }
+            InstanceResult::Silent => format!(
+                "its node {} has stopped responding to pings, but the servers have not marked it as failed yet",
+                instance.node.name
+            ),
             InstanceResult::OutsideSubsets => "it is in no subset to which this name leads".into(),
             InstanceResult::OutsideArea(area) => format!("prefer limits the response to {area}"),
             InstanceResult::NotChosen => self.not_chosen(),

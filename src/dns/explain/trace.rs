@@ -61,6 +61,8 @@ pub struct Finding {
     pub is_former: bool,
     /// Whether all instances that the response may contain are on failed hosts, so that none is left out.
     pub has_only_failed_hosts: bool,
+    /// Whether the response may contain an instance on a silent host.
+    pub keeps_silent_host: bool,
     /// The prepared query with this name.
     pub query: Option<Arc<Query>>,
     /// The target of traffic rules to which the instances belong.
@@ -105,6 +107,8 @@ pub enum InstanceResult {
     Answered,
     Excluded(Exclusion),
     Unhealthy(InstanceHealth),
+    /// The instance is healthy, but its host is silent.
+    Silent,
     /// The response has no space for all instances, and contains others.
     NotChosen,
     /// The instance has no record of the queried type.
@@ -164,6 +168,7 @@ impl Trace {
             is_elsewhere: other.is_some(),
             is_former: false,
             has_only_failed_hosts: false,
+            keeps_silent_host: false,
             query: None,
             target: None,
             steps: Vec::new(),
@@ -221,6 +226,7 @@ impl Trace {
             && context.needs_last_resort(matching.iter().copied(), criteria)
             && matching.iter().any(|instance| context.judge(instance, criteria).is_last_resort());
         finding.has_only_failed_hosts = keeps_failed;
+        let avoided = context.avoided(matching.iter().copied(), query.is_none().then_some(lookup), criteria);
         let (mut found, mut has_unreadable) = (Vec::new(), false);
         // A local token is not valid in other datacenters.
         let is_local_token = reader.authorization().is_some_and(|reader| reader.token().is_local);
@@ -242,7 +248,7 @@ impl Trace {
         if let Lookup::Service { service, .. } | Lookup::Connect(service) = lookup
             && !self.is_by_policy
         {
-            let choice = context.choose_area(&context.text(service), &matching);
+            let choice = context.choose_area(&context.text(service), &matching, &avoided);
             // The reason has the numbers of instances.
             let readable = matching.iter().filter(|it| is_valid && reader.has_instance(it)).count();
             finding.preference = choice.describe(readable == matching.len()).filter(|_| readable > 0);
@@ -262,6 +268,7 @@ impl Trace {
                 InstanceResult::NotChosen | InstanceResult::NoRecord | InstanceResult::HostNotUsed
             );
             let result = match &area {
+                _ if is_usable && avoided.contains(&instance) => InstanceResult::Silent,
                 Some((area, name)) if is_usable && !area.contains(&instance) => {
                     InstanceResult::OutsideArea(name.clone())
                 }
@@ -295,6 +302,11 @@ impl Trace {
         }) {
             finding.suggestions = suggestions::of_missing_name(context, reader, lookup);
         }
+        let silent_hosts = context.silent_hosts_for(criteria);
+        finding.keeps_silent_host = found.iter().any(|(instance, result)| {
+            matches!(result, InstanceResult::Answered | InstanceResult::NotChosen)
+                && silent_hosts.is_some_and(|hosts| hosts.contains(&instance.node))
+        });
         finding.instances = found;
         finding.has_unreadable = has_unreadable;
     }

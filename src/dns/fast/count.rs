@@ -5,7 +5,7 @@ use crate::{
     respond::{AddressKind, name::labels_of},
     select::area::Count,
 };
-use lictor_catalog::ServiceEntry;
+use lictor_catalog::{Instance, ServiceEntry};
 
 /// Counts the instances for one queried name in copies of its service.
 pub struct Counter<'q> {
@@ -23,6 +23,15 @@ impl<'q> Counter<'q> {
         let is_several = labels_of(tag).nth(1).is_some()
             && chunks.all(|chunk| Table::for_chunk(chunk, addresses).lists(chunk, Some(tag)).is_none());
         Counter { tag, is_several, addresses, only_passing }
+    }
+
+    /// Returns whether an instance has the queried tag.
+    pub fn matches(&self, instance: &Instance) -> bool {
+        match self.tag {
+            "" => true,
+            tags if self.is_several => labels_of(tags).all(|tag| instance.has_tag(tag)),
+            tag => instance.has_tag(tag),
+        }
     }
 
     pub fn count(&self, copy: &ServiceEntry) -> Count {

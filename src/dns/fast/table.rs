@@ -9,7 +9,7 @@ use std::{
     hash::Hash,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     ptr,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
 use ahash::{AHashMap, AHashSet};
@@ -22,6 +22,7 @@ use super::{
     ports::ByPort,
     ranking::Layout,
     sampling::Weights,
+    silent::SilentSlot,
     subsets::{BySelection, ChunkPart},
 };
 use crate::{
@@ -169,6 +170,9 @@ pub struct ServiceData {
     addresses: AddressLists,
     pub marked: MarkedSlot,
     pub reported: MarkedSlot,
+    pub silent: SilentSlot,
+    /// See [`note_use`](super::note_use).
+    pub is_used: AtomicBool,
     pub subsets: BySelection<ServiceEntry>,
     pub ports: ByPort<ServiceEntry>,
     pub layouts: OnceLock<Box<Layouts>>,

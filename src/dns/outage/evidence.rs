@@ -86,8 +86,10 @@ impl AnswerContext<'_> {
         })
     }
 
+    /// Returns a service as responses use it. Each response for a service begins here.
     #[inline]
     pub(crate) fn reported<'s>(&self, original: &'s ServiceEntry, criteria: Criteria) -> Reported<'s> {
+        fast::note_use(original);
         let hosts = self.failed_hosts.filter(|hosts| hosts.has_reports() && criteria.uses_reports());
         Reported { original, copy: hosts.map(|hosts| fast::apply_reports(original, hosts)) }
     }

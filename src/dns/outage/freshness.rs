@@ -17,6 +17,9 @@ pub enum CatalogState {
     Incomplete,
     /// Queries are forwarded to a server. The catalog of this agent is used only if none responds.
     Forwarded,
+    /// The catalog contains all confirmed writes, but the leader holds back failures of hosts. Responses treat it as
+    /// [`CatalogState::Stale`].
+    LacksFailures,
 }
 
 /// The published [`CatalogState`]. Reading it is cheap.
@@ -27,18 +30,19 @@ pub struct Freshness {
 }
 
 /// The bits of [`Freshness::state`] that have the [`CatalogState`].
-const STATE_BITS: u8 = 3;
+const STATE_BITS: u8 = 7;
 /// Bit that [`Freshness::set_lacks_reports`] sets.
-const LACKS_REPORTS: u8 = 4;
+const LACKS_REPORTS: u8 = 8;
 /// Bit that [`Freshness::set_has_corrections`] sets.
-const HAS_CORRECTIONS: u8 = 8;
+const HAS_CORRECTIONS: u8 = 16;
 
 impl Freshness {
     pub fn new(state: CatalogState) -> Freshness {
         Freshness { state: AtomicU8::new(state as u8), changed: Notify::new() }
     }
 
-    /// Returns the state that responses use. A complete catalog counts as stale while it lacks reported changes.
+    /// Returns the state that responses use. A complete catalog counts as stale while it lacks failures or
+    /// reported changes.
     pub fn get(&self) -> CatalogState {
         self.load().0
     }
@@ -47,14 +51,22 @@ impl Freshness {
     #[inline]
     pub(crate) fn load(&self) -> (CatalogState, bool) {
         let bits = self.state.load(Ordering::Acquire);
-        let is_kept = bits & LACKS_REPORTS == 0 || state_in(bits) == CatalogState::Incomplete;
-        let state = if is_kept { state_in(bits) } else { CatalogState::Stale };
+        let state = match state_in(bits) {
+            CatalogState::Incomplete => CatalogState::Incomplete,
+            state if state == CatalogState::LacksFailures || bits & LACKS_REPORTS != 0 => CatalogState::Stale,
+            state => state,
+        };
         (state, bits != CatalogState::Current as u8)
     }
 
     /// Returns the state that was last set, even if the catalog lacks reported changes.
     pub fn of_catalog(&self) -> CatalogState {
         state_in(self.state.load(Ordering::Acquire))
+    }
+
+    /// Returns whether the catalog has all confirmed writes, even if responses are stale.
+    pub fn has_all_writes(&self) -> bool {
+        matches!(self.of_catalog(), CatalogState::Current | CatalogState::LacksFailures)
     }
 
     pub fn set(&self, state: CatalogState) {
@@ -70,7 +82,7 @@ impl Freshness {
         self.changed.notify_waiters();
     }
 
-    /// Sets whether the published failed hosts have corrections. Without any, responses from a current catalog do not
+    /// Sets whether the published failed hosts have corrections or silent hosts. Without any, responses from a current catalog do not
     /// read them.
     pub fn set_has_corrections(&self, has_corrections: bool) {
         self.set_bit(HAS_CORRECTIONS, has_corrections);
@@ -105,6 +117,6 @@ impl Freshness {
 }
 
 fn state_in(bits: u8) -> CatalogState {
-    use CatalogState::{Current, Forwarded, Incomplete, Stale};
-    [Current, Stale, Incomplete, Forwarded][usize::from(bits & STATE_BITS)]
+    use CatalogState::{Current, Forwarded, Incomplete, LacksFailures, Stale};
+    [Current, Stale, Incomplete, Forwarded, LacksFailures][usize::from(bits & STATE_BITS)]
 }

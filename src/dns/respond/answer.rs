@@ -25,10 +25,10 @@ impl AnswerContext<'_> {
             Lookup::Parent => Answer { ede: Some(name_is_incomplete(self.name.label(0))), ..self.no_data() },
             Lookup::NameServer => self.servers(random),
             Lookup::Service { service, tag, port } => match self.target {
-                Some(target) => self.of_target(target, service, port.as_ref(), random),
-                None => self.service(service, tag.as_ref(), port.as_ref(), random),
+                Some(target) => self.of_target(target, (lookup, service), port.as_ref(), random),
+                None => self.service((lookup, service), tag.as_ref(), port.as_ref(), random),
             },
-            Lookup::Connect(service) => self.connect(service, random),
+            Lookup::Connect(service) => self.connect((lookup, service), random),
             Lookup::Virtual(service) => self.virtual_address(service),
             Lookup::Node(part) => self.node(part),
             Lookup::Query(part) => self.query(part, random),
@@ -55,7 +55,7 @@ impl AnswerContext<'_> {
 
     fn service(
         &self,
-        service: &NamePart,
+        (lookup, service): (&Lookup, &NamePart),
         tag: Option<&NamePart>,
         port: Option<&NamePart>,
         random: &mut fastrand::Rng,
@@ -68,23 +68,22 @@ impl AnswerContext<'_> {
         let entry = copy.as_ref().unwrap_or(entry);
         let tag = tag.map(|tag| self.text(tag));
         let tags = wanted_tags(entry, tag.as_deref());
-        let (mut healthy, has_unhealthy) = self.select(entry, &tags);
-        self.keep_preferred(service, entry, &|it| tags.iter().all(|tag| it.has_tag(tag)), &mut healthy);
+        let (healthy, has_unhealthy) = self.select(entry, &tags);
         if healthy.is_empty() && !has_unhealthy && tag.is_some_and(|tag| is_parent_of_tag(entry, &tag)) {
             return self.no_data();
         }
         if healthy.is_empty() {
             return self.none_healthy(has_unhealthy);
         }
-        shuffle_by_weight(&mut healthy, random);
-        self.instances_answer(&healthy, false, self.service_ttl_secs(entry))
+        let has_tags = |instance: &Instance| tags.iter().all(|tag| instance.has_tag(tag));
+        self.choose((lookup, service), entry, &has_tags, healthy, random)
     }
 
-    /// Returns the instances of a target of traffic rules. The TTL is that of the queried service.
+    /// Returns the instances of a target of traffic rules.
     fn of_target(
         &self,
         target: &DnsTarget,
-        service: &NamePart,
+        (lookup, service): (&Lookup, &NamePart),
         port: Option<&NamePart>,
         random: &mut fastrand::Rng,
     ) -> Answer {
@@ -98,16 +97,10 @@ impl AnswerContext<'_> {
         let mut healthy: Vec<&Instance> =
             entry.instances().map(|it| &**it).filter(|it| is_member(it)).collect();
         self.keep_answered(&mut healthy, self.criteria());
-        self.keep_preferred(service, entry, &is_member, &mut healthy);
         if healthy.is_empty() {
             return self.none_healthy(true);
         }
-        shuffle_by_weight(&mut healthy, random);
-        self.instances_answer(
-            &healthy,
-            false,
-            secs(self.settings.service_ttl.for_service(&self.text(service))),
-        )
+        self.choose((lookup, service), entry, &is_member, healthy, random)
     }
 
     /// Returns a copy of a service with the members that have a named port. It is their port in the copy.
@@ -130,38 +123,43 @@ impl AnswerContext<'_> {
         (healthy, has_unhealthy)
     }
 
-    /// Removes the instances outside the area that `prefer` selects. `is_match` returns whether the queried name refers to
-    /// an instance of `entry`.
-    fn keep_preferred(
+    /// Returns the response with the `healthy` instances that are neither avoided nor outside the area that `prefer` selects.
+    /// `is_match` returns whether the queried name refers to an instance of `entry`. The TTL is that of the queried service.
+    fn choose(
         &self,
-        service: &NamePart,
+        (lookup, service): (&Lookup, &NamePart),
         entry: &ServiceEntry,
         is_match: &dyn Fn(&Instance) -> bool,
-        healthy: &mut Vec<&Instance>,
-    ) {
-        if self.settings.prefer.is_empty() {
-            return;
+        mut healthy: Vec<&Instance>,
+        random: &mut fastrand::Rng,
+    ) -> Answer {
+        let service = self.text(service);
+        let avoided = self.avoided(healthy.iter().copied(), Some(lookup), self.criteria());
+        healthy.retain(|instance| !avoided.contains(instance));
+        if !self.settings.prefer.is_empty() {
+            let matching =
+                entry.instances().map(|instance| &**instance).filter(|instance| is_match(instance));
+            if let Some(area) = self.choose_area(&service, &Vec::from_iter(matching), &avoided).area() {
+                healthy.retain(|instance| area.contains(instance));
+            }
         }
-        let matching: Vec<&Instance> = entry.instances().map(|it| &**it).filter(|it| is_match(it)).collect();
-        if let Some(area) = self.choose_area(&self.text(service), &matching).area() {
-            healthy.retain(|instance| area.contains(instance));
-        }
+        shuffle_by_weight(&mut healthy, random);
+        let ttl_secs = secs(self.settings.service_ttl.for_service(&service));
+        avoided.limit_ttl(self.instances_answer(&healthy, false, ttl_secs))
     }
 
     /// Returns the instances that accept mesh connections for a service: its connect-native instances and its
     /// proxies.
-    fn connect(&self, service: &NamePart, random: &mut fastrand::Rng) -> Answer {
+    fn connect(&self, (lookup, service): (&Lookup, &NamePart), random: &mut fastrand::Rng) -> Answer {
         let Some(entry) = self.catalog.service_by(Access::Mesh, &self.text(service)) else {
             return self.no_such_name();
         };
         let entry = &*self.reported(entry, self.criteria());
-        let (mut healthy, has_unhealthy) = self.select(entry, &[]);
-        self.keep_preferred(service, entry, &|_| true, &mut healthy);
+        let (healthy, has_unhealthy) = self.select(entry, &[]);
         if healthy.is_empty() {
             return self.none_healthy(has_unhealthy);
         }
-        shuffle_by_weight(&mut healthy, random);
-        self.instances_answer(&healthy, false, self.service_ttl_secs(entry))
+        self.choose((lookup, service), entry, &|_| true, healthy, random)
     }
 
     /// Returns the virtual address of a service. As in Consul, the name exists also if the service has none.

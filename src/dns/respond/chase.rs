@@ -106,6 +106,7 @@ impl AnswerContext<'_> {
             zone_bytes,
             prepared_query: None,
             target: None,
+            spare_instances: None,
             has_last_resort: !self.is_former,
             ..*self
         };
@@ -226,7 +227,15 @@ impl<'a> AnswerContext<'a> {
     /// Returns the context for the replica of another datacenter.
     pub(crate) fn in_datacenter(&self, other: &'a Datacenter, catalog: &'a Catalog) -> AnswerContext<'a> {
         let (datacenter, addresses) = (&other.labels, self.settings.address_kind(true));
-        AnswerContext { catalog, is_replica: true, failed_hosts: None, datacenter, addresses, ..*self }
+        AnswerContext {
+            catalog,
+            is_replica: true,
+            failed_hosts: None,
+            silent_hosts: None,
+            datacenter,
+            addresses,
+            ..*self
+        }
     }
 }
 

@@ -59,6 +59,11 @@ pub struct AnswerContext<'a> {
     /// The hosts whose instances are left out, and the reports of agents. For a current catalog, these are the
     /// corrections.
     pub failed_hosts: Option<&'a FailedHosts>,
+    /// The hosts whose instances are left out as long as enough others remain.
+    pub silent_hosts: Option<&'a FailedHosts>,
+    /// Number of healthy instances that the policy of the service does not need. `None` unless it has counted other
+    /// instances than those of this context.
+    pub spare_instances: Option<usize>,
     pub rights: Rights,
     /// Address for which prepared queries choose the nearest instances.
     pub source: Option<IpAddr>,
@@ -108,13 +113,13 @@ impl<'a> AnswerContext<'a> {
         mut draw: impl for<'s> FnMut(&'s ServiceEntry, &fast::Wanted) -> fast::Outcome<'s>,
     ) -> Option<Answer> {
         let wanted = self.wanted(&texts[0], &texts[1]);
-        self.with_candidates(service, Some(lookup), self.criteria(), |candidates| {
-            let near = self.preferred(candidates.judged, texts);
-            match near.as_deref().map_or(candidates, Candidates::only).draw(|service| draw(service, &wanted))
-            {
-                fast::Outcome::Written { .. } => None,
-                outcome => Some(self.drawn_answer(outcome, wanted.ttl_secs)),
-            }
+        let criteria = self.criteria();
+        self.with_candidates(service, Some(lookup), criteria, |candidates| {
+            self.without_silent(candidates, (Some(lookup), criteria), &wanted, |candidates, wanted| {
+                let near = self.preferred(candidates.judged, texts);
+                let candidates = near.as_deref().map_or(candidates, Candidates::only);
+                self.unless_written(candidates.draw(|service| draw(service, wanted)), wanted.ttl_secs)
+            })
         })
     }
 
@@ -135,6 +140,15 @@ impl<'a> AnswerContext<'a> {
     #[inline]
     pub fn is_only_passing(&self) -> bool {
         self.settings.only_passing || self.target.is_some_and(|target| target.only_passing)
+    }
+
+    /// Returns the response for an outcome. `None` if it is written already.
+    #[inline]
+    pub fn unless_written(&self, outcome: fast::Outcome, ttl_secs: u32) -> Option<Answer> {
+        match outcome {
+            fast::Outcome::Written { .. } => None,
+            outcome => Some(self.drawn_answer(outcome, ttl_secs)),
+        }
     }
 
     /// Builds the response from the instances that `fast` has drawn.
@@ -342,10 +356,6 @@ impl AnswerContext<'_> {
     /// Returns the name that contains an address, such as `0a090005.addr.dc1.consul`.
     pub fn name_of_address(&self, ip: IpAddr) -> Option<Owner> {
         self.name_in_zone(&address_label(ip), &self.datacenter.address_tail)
-    }
-
-    pub fn service_ttl_secs(&self, entry: &ServiceEntry) -> u32 {
-        secs(self.settings.service_ttl.for_service(entry.key()))
     }
 
     pub fn node_ttl_secs(&self) -> u32 {

@@ -17,7 +17,7 @@ use crate::{
     },
     select::{Rules, first::Failover, rules::policy_in},
 };
-use lictor_catalog::{Catalog, Secret};
+use lictor_catalog::{Catalog, FailedHosts, Secret};
 
 /// Used if the agent has no catalog, for names that do not depend on it.
 pub(super) static EMPTY_CATALOG: LazyLock<Catalog> = LazyLock::new(Catalog::default);
@@ -336,9 +336,9 @@ pub(super) fn plain_context<'a>(
         is_replica,
         is_former: view.is_former(),
         has_last_resort: !view.is_former(),
-        failed_hosts: view
-            .failed_hosts
-            .and_then(|hosts| if view.is_stale() { Some(hosts) } else { hosts.corrections() }),
+        failed_hosts: view.evidence(),
+        silent_hosts: view.failed_hosts.and_then(FailedHosts::silent),
+        spare_instances: None,
         rights: view.rights,
         source: None,
         zone_bytes: query.name.len(),

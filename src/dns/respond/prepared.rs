@@ -71,11 +71,13 @@ impl<'a> AnswerContext<'a> {
             return self.none_healthy(found.has_unhealthy);
         }
         let mut instances: Vec<&Instance> = found.instances.iter().map(|instance| &**instance).collect();
+        let avoided = self.avoided(instances.iter().copied(), None, criteria);
+        instances.retain(|instance| !avoided.contains(instance));
         match self.origin(&query) {
             Some(origin) => instances.sort_by_key(|it| !it.node.name.eq_ignore_ascii_case(origin.node)),
             None => shuffle_by_weight(&mut instances, random),
         }
-        self.instances_answer(&instances, false, self.query_ttl_secs(&query))
+        avoided.limit_ttl(self.instances_answer(&instances, false, self.query_ttl_secs(&query)))
     }
 
     /// Calls `draw` with the instances that match a prepared query. Returns the response, unless `draw` has written it.
@@ -90,11 +92,11 @@ impl<'a> AnswerContext<'a> {
         };
         let (only_passing, ttl_secs) = (conditions.only_passing, self.query_ttl_secs(query));
         let wanted = fast::Wanted { tag: "", only_passing, ttl_secs, origin: self.origin(query) };
-        self.with_candidates(service, None, Criteria::Query(conditions), |candidates| {
-            match candidates.draw(|service| draw(service, &wanted)) {
-                fast::Outcome::Written { .. } => None,
-                outcome => Some(self.drawn_answer(outcome, ttl_secs)),
-            }
+        let criteria = Criteria::Query(conditions);
+        self.with_candidates(service, None, criteria, |candidates| {
+            self.without_silent(candidates, (None, criteria), &wanted, |candidates, wanted| {
+                self.unless_written(candidates.draw(|service| draw(service, wanted)), wanted.ttl_secs)
+            })
         })
     }
 

@@ -158,7 +158,8 @@ pub struct View<'a> {
     pub hosts: Option<&'a Catalog>,
     pub rights: Rights,
     /// The hosts that have failed according to gossip. Stale responses leave out their instances, and use the
-    /// health that agents report. Responses from a current catalog use only the corrections among them.
+    /// health that agents report. Responses from a current catalog use only the corrections among them. All responses
+    /// avoid the silent hosts.
     pub failed_hosts: Option<&'a FailedHosts>,
     /// The replica from before the servers lost their data. The responder takes it from `catalog`.
     pub former: Option<&'a FormerCatalog>,
@@ -192,7 +193,13 @@ impl<'a> View<'a> {
     }
 }
 
-impl View<'_> {
+impl<'a> View<'a> {
+    /// Returns the failures and reports that apply to this catalog.
+    #[inline]
+    pub(crate) fn evidence(&self) -> Option<&'a FailedHosts> {
+        self.failed_hosts.and_then(|hosts| if self.is_stale() { Some(hosts) } else { hosts.corrections() })
+    }
+
     /// Returns a view in which names of other datacenters do not exist.
     pub fn without_other_datacenters(self) -> Self {
         View { datacenters: &NO_DATACENTERS, ..self }

@@ -323,7 +323,7 @@ impl Responder {
                 self.answer_forwarded_target(&query, target, &mut limits, out),
             );
         }
-        if view.failed_hosts.is_some_and(FailedHosts::sees_majority)
+        if view.evidence().is_some_and(FailedHosts::sees_majority)
             && matches!(lookup, Lookup::Service { .. } | Lookup::Query(_))
         {
             let query = CatalogLookup { view, other: None, catalog_query: &catalog_query, lookup: &lookup };

@@ -35,10 +35,13 @@ pub struct Collector<'a> {
 impl<'a> Collector<'a> {
     /// Returns the plans of the splits, or the only one of a name without traffic rules.
     pub fn plans(&mut self, splits: Splits) -> Vec<Plan<'a>> {
-        let Some(rules) = self.rules else { return Vec::from_iter(self.plan(None)) };
+        let policy = self.policy;
+        let Some(rules) = self.rules else {
+            return Vec::from_iter(self.plan(None).map(|plan| plan.with_spare_instances(policy)));
+        };
         let mut plans = Vec::new();
         for position in rules.order(splits) {
-            let plan = self.plan(Some(position));
+            let plan = self.plan(Some(position)).map(|plan| plan.with_spare_instances(policy));
             let is_last = plan.as_ref().is_none_or(|plan| plan.healthy() > 0);
             plans.extend(plan);
             if is_last && !matches!(splits, Splits::All) {
@@ -112,7 +115,7 @@ impl<'a> Collector<'a> {
             None => (Place::Here, false),
             Some(name) => self.place_of(source, name, has_failing)?,
         };
-        let mut group = Group { source, place, counts: [0; 4], is_stale };
+        let mut group = Group { source, place, counts: [0; 4], is_stale, spare: 0 };
         let counts = match &group.place {
             Place::Part(part) => {
                 let [healthy, failing, on_failed_hosts] = part.counts;

@@ -39,6 +39,8 @@ pub struct Group<'a> {
     pub counts: [usize; 4],
     /// Whether the data of another datacenter may be outdated.
     pub is_stale: bool,
+    /// Number of its healthy instances without which the name would still have enough.
+    pub spare: usize,
 }
 
 /// Where this agent has the instances of a group from.
@@ -69,6 +71,17 @@ impl<'a> Plan<'a> {
     /// Returns the number of the healthy instances, including those of the failover.
     pub fn healthy(&self) -> usize {
         self.groups().map(|(group, _)| group.counts[0]).sum()
+    }
+
+    /// Divides the healthy instances beyond the minimum of the policy among the groups of this datacenter.
+    pub fn with_spare_instances(mut self, policy: &DnsPolicy) -> Self {
+        let spare = self.healthy().saturating_sub(policy.healthy_min(self.total()));
+        let all = self.own.iter_mut().chain(&mut self.failover);
+        let here =
+            Vec::from_iter(all.filter(|group| matches!(group.place, Place::Here) && group.counts[0] > 0));
+        let share = spare / here.len().max(1);
+        here.into_iter().for_each(|group| group.spare = share);
+        self
     }
 
     pub fn is_empty(&self) -> bool {
@@ -154,7 +167,7 @@ impl Group<'_> {
     pub fn context<'c>(&'c self, of_name: &AnswerContext<'c>) -> Option<AnswerContext<'c>> {
         let context = AnswerContext { target: self.source.target, ..*of_name };
         match &self.place {
-            Place::Here => Some(context),
+            Place::Here => Some(AnswerContext { spare_instances: Some(self.spare), ..context }),
             Place::Replica(other, catalog) => Some(AnswerContext {
                 hosts: catalog,
                 is_former: false,

@@ -109,7 +109,9 @@ impl Datacenters {
         match other.freshness.get() {
             _ if !rights.may_use_replicas() || other.catalog.load().is_none() => Access::Remote(None),
             CatalogState::Current => Access::Current(other),
-            CatalogState::Stale | CatalogState::Incomplete => Access::Outdated(other),
+            CatalogState::Stale | CatalogState::LacksFailures | CatalogState::Incomplete => {
+                Access::Outdated(other)
+            }
             CatalogState::Forwarded => Access::Remote(Some(other)),
         }
     }

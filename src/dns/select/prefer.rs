@@ -4,7 +4,7 @@ use super::{
     Level,
     area::{Area, Count},
 };
-use crate::{fast, respond::AnswerContext};
+use crate::{fast, outage::Avoided, respond::AnswerContext};
 use lictor_catalog::{Instance, ServiceEntry};
 
 /// The areas that were tried for a response, from the smallest one.
@@ -38,13 +38,14 @@ impl<'a> AnswerContext<'a> {
 
     /// Makes the same choice as [`AnswerContext::preferred`] without precomputed tables. `matching` has the instances
     /// that the queried name refers to, healthy or not.
-    pub(crate) fn choose_area(&self, service: &str, matching: &[&Instance]) -> Choice<'a> {
+    pub(crate) fn choose_area(&self, service: &str, matching: &[&Instance], avoided: &Avoided) -> Choice<'a> {
         let mut tried = Vec::new();
         for area in self.areas(service) {
             let mut count = Count::default();
             for instance in matching.iter().filter(|instance| area.contains(instance)) {
                 count.total += 1;
-                count.healthy += usize::from(self.judge(instance, self.criteria()).is_healthy());
+                let is_healthy = self.judge(instance, self.criteria()).is_healthy();
+                count.healthy += usize::from(is_healthy && !avoided.contains(instance));
             }
             tried.push((area, count));
             if count.is_sufficient() {

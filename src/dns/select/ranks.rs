@@ -3,6 +3,7 @@
 use super::part::{Part, RANKS};
 use crate::{
     fast,
+    outage::Candidates,
     protocol::Answer,
     respond::{AnswerContext, Lookup},
 };
@@ -42,16 +43,21 @@ impl AnswerContext<'_> {
         random: &mut fastrand::Rng,
     ) -> Answer {
         let answer = self.with_instances(lookup, |service, [name, tag]| {
-            let selection = fast::Selection::AnswerRank(answer_rank, self.is_only_passing());
-            let copy = (answer_rank != AnswerRank::Healthy).then(|| fast::subset(service, selection));
-            let (service, wanted) = (copy.as_deref().unwrap_or(service), self.wanted(name, tag));
-            let kind = fast::Kind::new(self.qtype);
-            self.drawn_answer(
-                fast::draw(service, &wanted, kind, self.addresses, instances_max, random),
-                wanted.ttl_secs,
-            )
+            let wanted = self.wanted(name, tag);
+            let mut draw = |candidates: Candidates, wanted: &fast::Wanted| {
+                let kind = fast::Kind::new(self.qtype);
+                let drawn =
+                    fast::draw(candidates.judged, wanted, kind, self.addresses, instances_max, random);
+                Some(self.drawn_answer(drawn, wanted.ttl_secs))
+            };
+            if answer_rank == AnswerRank::Healthy {
+                self.without_silent(Candidates::only(service), (Some(lookup), self.criteria()), &wanted, draw)
+            } else {
+                let selection = fast::Selection::AnswerRank(answer_rank, self.is_only_passing());
+                draw(Candidates::only(&fast::subset(service, selection)), &wanted)
+            }
         });
-        answer.unwrap_or_default()
+        answer.flatten().unwrap_or_default()
     }
 
     /// Returns what this datacenter contributes to the response of an agent in another one.

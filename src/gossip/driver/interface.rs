@@ -1,6 +1,7 @@
 //! What a pool's handle and its task exchange: settings, requests, shared state and results.
 
 use std::{
+    collections::BTreeSet,
     net::SocketAddr,
     path::PathBuf,
     pin::Pin,
@@ -10,8 +11,8 @@ use std::{
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use crate::{
-    BindError, Control, Counters, Key, Members, Operation, Report, Tags, TooLarge, Traffic, UnknownMember,
-    UserEvent, settings,
+    BindError, Control, Counters, IsReturned, Key, Members, Operation, PingOutcome, Report, Tags, TooLarge,
+    Traffic, UnknownMember, UserEvent, settings,
 };
 use lictor_catalog::{Coordinate, Network, Text};
 use lictor_io::{net::Stream, supervisor::Supervisor};
@@ -80,8 +81,9 @@ pub(crate) enum Request {
     Join { addresses: Vec<SocketAddr>, reply: oneshot::Sender<Vec<JoinOutcome>> },
     Leave,
     SetControl(Option<Control>),
+    SetReturnedHosts(IsReturned),
     RequiresProofs(oneshot::Sender<bool>),
-    Ping { name: Text, reply: oneshot::Sender<bool> },
+    Ping { name: Text, reply: oneshot::Sender<PingOutcome> },
     ForceLeave { name: Text, prune: bool, reply: oneshot::Sender<Result<(), UnknownMember>> },
     Fire { name: Text, payload: Vec<u8>, reply: oneshot::Sender<Result<u64, TooLarge>> },
     SetTags { tags: Tags, reply: oneshot::Sender<Result<(), TooLarge>> },
@@ -102,6 +104,7 @@ pub type JoinOutcome = (SocketAddr, Result<usize, String>);
 pub(crate) struct Shared {
     pub events: broadcast::Sender<UserEvent>,
     pub members: watch::Receiver<Members>,
+    pub silent_hosts: watch::Sender<BTreeSet<lictor_catalog::Key>>,
     pub admitted: watch::Receiver<bool>,
     pub ended: watch::Receiver<Option<EndReason>>,
     pub coordinate: Mutex<Coordinate>,

@@ -47,8 +47,8 @@ use self::{
     stream::StreamError,
 };
 use super::{
-    Control, Effect, JournalEntry, Keyring, Machine, Members, PoolEvent, RequestError, RequestId, Seal,
-    member_journal::MemberJournal, seal,
+    Control, Effect, JournalEntry, Keyring, Machine, Members, PingOutcome, PoolEvent, RequestError,
+    RequestId, Seal, member_journal::MemberJournal, seal,
 };
 use lictor_catalog::{Network, Text};
 use lictor_io::{
@@ -109,7 +109,7 @@ pub struct Driver {
     joining: Joining,
     host_load: HostLoad,
     /// Callers that wait for the outcome of a ping, by the ID of the ping.
-    pings: HashMap<u64, oneshot::Sender<bool>>,
+    pings: HashMap<u64, oneshot::Sender<PingOutcome>>,
     last_ping: u64,
     keys: KeyringOperations,
     /// The journal, or `None` while a task writes to it.
@@ -205,6 +205,7 @@ impl Driver {
             admitted: is_admitted,
             events: broadcast::channel(EVENTS_MAX).0,
             members: members_receiver,
+            silent_hosts: watch::Sender::default(),
             ended: ended_receiver,
             coordinate: Mutex::new(machine.coordinate()),
             encrypted: is_encrypted,
@@ -284,6 +285,7 @@ impl Driver {
             self.publish();
         }
         self.publish_members();
+        self.shared.silent_hosts.send_replace(Default::default());
         self.finish().await
     }
 
@@ -453,6 +455,7 @@ impl Driver {
         match event {
             PoolEvent::MembersChanged if self.publish_at <= now() => self.publish_members(),
             PoolEvent::MembersChanged => self.has_unpublished_members = true,
+            PoolEvent::SilentHosts(names) => drop(self.shared.silent_hosts.send_replace(names)),
             // There may be no subscribers.
             PoolEvent::UserEvent(event) => drop(self.shared.events.send(event)),
             PoolEvent::Query(query) if *query.name == *keys::QUERY => {
@@ -474,8 +477,8 @@ impl Driver {
                 self.publish_members();
                 self.joining.finish(id, outcome);
             }
-            PoolEvent::PingFinished { id, responds } => {
-                let _caller_gone = self.pings.remove(&id).map(|reply| reply.send(responds));
+            PoolEvent::PingFinished { id, outcome } => {
+                let _caller_gone = self.pings.remove(&id).map(|reply| reply.send(outcome));
             }
             PoolEvent::Admitted(is_admitted) => {
                 self.publish_members();

@@ -25,6 +25,7 @@ impl Driver {
                 self.machine.ping(self.last_ping, &name, at);
             }
             Request::SetControl(control) => self.machine.set_control(control, at),
+            Request::SetReturnedHosts(is_returned) => self.machine.set_returned_hosts(is_returned),
             Request::RequiresProofs(reply) => {
                 let _caller_gone = reply.send(self.machine.requires_proofs());
             }

@@ -9,7 +9,7 @@ use foca::{Header, Member, State, Timer};
 use super::{Machine, TimerEvent, join_leave::Stage, stream_requests::Purpose};
 use crate::{
     identity::Id,
-    presence::{Presence, RESTART_TIME},
+    presence::RESTART_TIME,
     suspicion::{Suspicion, Votes},
     wire::{
         item::{Item, Vote},
@@ -265,6 +265,7 @@ impl Machine {
         }
         self.send_vote(id.key, now);
         self.ping_suspect(id, now);
+        self.schedule_review(now);
     }
 
     fn send_vote(&mut self, key: u64, now: Instant) {
@@ -306,6 +307,7 @@ impl Machine {
         votes.forwarded = votes.forwarded.saturating_add(1);
         let forward = votes.forwarded <= FORWARDED_VOTES_MAX;
         self.schedule_suspicion_timeout(vote.target, now);
+        self.schedule_review(now);
         if let Some(entry) = self.table.get(vote.target) {
             self.ping_suspect(entry.id, now);
         }
@@ -336,9 +338,7 @@ impl Machine {
             return;
         }
         let mut deadline = suspicion.deadline(self.votes.get(&key), &self.settings.timing, self.table.size());
-        let record = self.table.get(key).and_then(|entry| entry.record.as_ref());
-        let presence = record.and_then(|record| Presence::of(&record.tags));
-        if presence == Some(Presence::Restarting) && !suspicion.reported_failed {
+        if self.table.announces_restart(key) && !suspicion.reported_failed {
             deadline = deadline.max(suspicion.since + RESTART_TIME);
         }
         if deadline > now {

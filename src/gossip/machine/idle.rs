@@ -28,11 +28,14 @@ impl Machine {
         }
     }
 
-    /// Removes the next timers if they only wait for the response to a probe that has one. foca then reports the probe
-    /// as incomplete, and suspects no member.
+    /// Removes the next timers if they only wait for a response that has arrived. foca then reports its probe as
+    /// incomplete, and suspects no member.
     pub(super) fn drop_answered_timers(&mut self) {
-        let Some(probe) = &self.probe else { return };
-        while self.timers.peek().is_some_and(|event| probe.is_answer_for(event)) {
+        let is_answered = |event: &TimerEvent| match event {
+            TimerEvent::ContinueSeries(number) => !self.ping_series.contains_key(number),
+            _ => self.probe.as_ref().is_some_and(|probe| probe.is_answer_for(event)),
+        };
+        while self.timers.peek().is_some_and(is_answered) {
             self.timers.drop_next();
         }
     }

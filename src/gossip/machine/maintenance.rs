@@ -51,6 +51,7 @@ impl Machine {
         self.check_own_id(now);
         self.maintain_proofs(now);
         self.sweep(now);
+        self.ping_neighbour(now);
         self.remove_expired(now);
         let at = self.age(now);
         self.local.leave_intents.retain(|_, it| at - it.at < LEAVE_INTENT_MILLIS);

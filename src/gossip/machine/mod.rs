@@ -12,11 +12,14 @@ mod idle;
 mod join_leave;
 mod known_datacenters;
 mod maintenance;
+mod neighbour;
+mod ping_series;
 mod proofs;
 mod receive;
 mod rejoin;
 mod send;
 mod silence;
+mod silent_hosts;
 #[cfg(any(test, feature = "sim"))]
 mod sim;
 mod stream_requests;
@@ -26,7 +29,7 @@ mod timers;
 mod tombstones;
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     net::SocketAddr,
     num::NonZero,
     sync::Arc,
@@ -37,12 +40,16 @@ use bytes::Bytes;
 use foca::{Foca, NoCustomBroadcast, OwnedNotification, Timer};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
+pub use self::silent_hosts::IsReturned;
 use self::{
     catch_up::CatchUp,
     congestion::Congestion,
     health::{IndirectProbe, Probe},
     join_leave::{LocalState, Stage},
+    neighbour::Neighbour,
+    ping_series::PingSeries,
     proofs::Proofs,
+    silent_hosts::SilentHosts,
     stream_requests::PendingRequest,
     timers::{TimerEvent, Timers},
 };
@@ -62,7 +69,7 @@ use super::{
         swim::Swim,
     },
 };
-use lictor_catalog::{Coordinate, Text};
+use lictor_catalog::{Coordinate, Key, Text};
 
 /// State machine of one gossip pool.
 pub struct Machine {
@@ -96,6 +103,11 @@ pub struct Machine {
     incarnation: u16,
     suspicions: BTreeMap<u64, Suspicion>,
     votes: BTreeMap<u64, Votes>,
+    neighbour: Neighbour,
+    ping_series: BTreeMap<u64, PingSeries>,
+    silent_hosts: SilentHosts,
+    /// The member from which the last valid packet has arrived.
+    last_sender: Option<Id>,
     last_push: Option<Instant>,
     push_scheduled: bool,
     /// Token of foca's timer for periodic gossip, while that timer is stopped.
@@ -157,6 +169,8 @@ pub enum RequestError {
 pub enum PoolEvent {
     /// [`Machine::members`] has changed.
     MembersChanged,
+    /// The members whose hosts are silent have changed. These are their names in lower case.
+    SilentHosts(BTreeSet<Key>),
     UserEvent(UserEvent),
     /// A query to answer with [`Machine::respond`].
     Query(Query),
@@ -186,8 +200,24 @@ pub enum PoolEvent {
     /// Outcome of a ping that the agent asked for.
     PingFinished {
         id: u64,
-        responds: bool,
+        outcome: PingOutcome,
     },
+}
+
+/// The outcome of a ping over TCP.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PingOutcome {
+    Responds,
+    /// The host refuses the connection, so its other programs may still run.
+    Refused,
+    #[default]
+    Silent,
+}
+
+impl PingOutcome {
+    pub fn responds(self) -> bool {
+        self == PingOutcome::Responds
+    }
 }
 
 /// An event that a user sent to all members.
@@ -270,6 +300,10 @@ impl Machine {
             incarnation: 0,
             suspicions: BTreeMap::new(),
             votes: BTreeMap::new(),
+            neighbour: Neighbour::default(),
+            ping_series: BTreeMap::new(),
+            silent_hosts: SilentHosts::default(),
+            last_sender: None,
             last_push: None,
             push_scheduled: false,
             stopped_gossip: None,
@@ -320,6 +354,8 @@ impl Machine {
             match due {
                 TimerEvent::Foca(timer) => self.on_foca_timer(timer, now),
                 TimerEvent::RepeatPing(number) => self.repeat_ping(number),
+                TimerEvent::ContinueSeries(number) => self.continue_series(number, now),
+                TimerEvent::ReviewSuspects => self.review_suspects(now),
                 TimerEvent::SendNack(number) => self.send_nack(number),
                 TimerEvent::SuspicionTimeout(key) => self.on_suspicion_timeout(key, now),
                 TimerEvent::PushBroadcasts => self.push_broadcasts(now),

@@ -63,6 +63,7 @@ impl Machine {
             self.send_down_notice(sender, now);
             return true;
         }
+        self.last_sender = Some(sender);
         let Packet { coordinate, suspect, broadcasts, body, .. } = packet;
         if let Some(incarnation) = suspect.filter(|_| !for_former_identity) {
             self.on_suspect(incarnation, now);
@@ -75,6 +76,7 @@ impl Machine {
                     _ => None,
                 };
                 match &header.message {
+                    Message::Ack(_) => self.on_direct_ack(sender),
                     Message::PingReq { target, probe_number } => {
                         self.start_indirect_probe(sender, *target, *probe_number, now)
                     }

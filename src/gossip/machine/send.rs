@@ -115,6 +115,11 @@ impl Machine {
         (known.state() == State::Suspect).then(|| known.incarnation())
     }
 
+    /// Returns the incarnation of a member. `None` if it has failed or has another identity.
+    pub(super) fn incarnation_of(&self, id: &Id) -> Option<u16> {
+        self.foca.iter_members().find(|member| member.id() == id).map(foca::Member::incarnation)
+    }
+
     fn track_incarnation(&mut self, incarnation: u16) {
         if incarnation > self.incarnation {
             // Another member suspected this node, so this node may also fail to receive packets.
@@ -124,14 +129,11 @@ impl Machine {
         self.incarnation = incarnation;
     }
 
-    /// Builds a ping to a member of our choice, because foca selects its targets itself.
-    pub(super) fn build_ping(&self, to: &Id) -> Vec<u8> {
+    /// Builds a ping to a member of our choice, because foca selects its targets itself. `suspect` is the
+    /// incarnation that the member must refute.
+    pub(super) fn build_ping(&self, to: &Id, suspect: Option<u16>) -> Vec<u8> {
         let header =
             Header { src: self.me(), src_incarnation: self.incarnation, dst: *to, message: Message::Ping(0) };
-        Packet {
-            suspect: self.suspected_incarnation(to),
-            ..Packet::new(to, Body::Swim { header, updates: Vec::new() })
-        }
-        .encode()
+        Packet { suspect, ..Packet::new(to, Body::Swim { header, updates: Vec::new() }) }.encode()
     }
 }

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Effect, Machine, PoolEvent, RequestError, RequestId, join_leave::Stage};
+use super::{Effect, Machine, PingOutcome, PoolEvent, RequestError, RequestId, join_leave::Stage};
 use crate::{
     identity::Id,
     settings::Kind,
@@ -53,6 +53,8 @@ pub(super) enum Purpose {
         /// Whether the suspicion has ended, so that no further ping follows.
         is_last: bool,
     },
+    /// End the series of pings with this number.
+    Series(u64),
     /// Find out whether a member is alive that is probably gone.
     Verify {
         of: Id,
@@ -96,7 +98,7 @@ impl Machine {
 
     /// Pings a member over a stream. Returns whether the ping was sent.
     pub(super) fn ping_by_request(&mut self, to: Id, purpose: Purpose, now: Instant) -> bool {
-        let bytes = stream::encode(&Request::Ping(self.build_ping(&to)));
+        let bytes = stream::encode(&Request::Ping(self.build_ping(&to, self.suspected_incarnation(&to))));
         let deadline = match purpose {
             Purpose::Check { .. } => self.check_timeout(to),
             _ => self.settings.timing.probe_interval,
@@ -113,7 +115,7 @@ impl Machine {
             signer.filter(has_moved).unwrap_or(entry.id)
         });
         if !member.is_some_and(|member| self.ping_by_request(member, Purpose::Check { caller: id }, now)) {
-            self.emit(PoolEvent::PingFinished { id, responds: false });
+            self.emit(PoolEvent::PingFinished { id, outcome: PingOutcome::Silent });
         }
     }
 
@@ -188,6 +190,7 @@ impl Machine {
                     }
                     _ => {}
                 },
+                Purpose::Series(number) => self.on_series_reply(number, reply, now),
                 Purpose::IdConflict { of } => {
                     if let Ok(Reply::Ack(_)) = reply {
                         self.on_id_conflict(of);
@@ -195,11 +198,15 @@ impl Machine {
                 }
                 Purpose::Check { caller } => {
                     // A failed member that responds is informed of its failure, and refutes it.
-                    if let Ok(Reply::Ack(bytes)) = &reply {
-                        self.process_packet(bytes, now);
-                    }
-                    let responds = matches!(reply, Ok(Reply::Ack(_)));
-                    self.emit(PoolEvent::PingFinished { id: caller, responds });
+                    let outcome = match &reply {
+                        Ok(Reply::Ack(bytes)) => {
+                            self.process_packet(bytes, now);
+                            PingOutcome::Responds
+                        }
+                        Err(RequestError::Refused) => PingOutcome::Refused,
+                        _ => PingOutcome::Silent,
+                    };
+                    self.emit(PoolEvent::PingFinished { id: caller, outcome });
                 }
                 Purpose::Push | Purpose::QueryResponse => {}
             }

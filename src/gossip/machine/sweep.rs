@@ -25,7 +25,8 @@ impl Machine {
             return;
         }
         let members = self.foca.iter_members().map(|member| {
-            (*member.id(), member.state() == State::Suspect && self.votes.contains_key(&member.id().key))
+            let has_vote = || self.votes.get(&member.id().key).is_some_and(|votes| votes.count() > 0);
+            (*member.id(), member.state() == State::Suspect && has_vote())
         });
         let mut members: Vec<(Id, bool)> = members.collect();
         if members.iter().filter(|(_, is_suspected)| *is_suspected).count() < needed {

@@ -16,6 +16,9 @@ pub(super) enum TimerEvent {
     Foca(Timer<Id>),
     /// Repeat the ping of the probe with this number, if it got no response.
     RepeatPing(u8),
+    /// Send the next packet of the series of pings with this number, if it got no response.
+    ContinueSeries(u64),
+    ReviewSuspects,
     /// Report to the requesting member that the indirect probe with this ID failed.
     SendNack(u64),
     SuspicionTimeout(u64),

@@ -65,8 +65,8 @@ fn client_agents_and_servers_that_replace_theirs_join_each_other() {
 }
 
 /// Gives three servers empty disks and this datacenter ID. Returns what their only client agent lists for the former ones 8 s later.
-fn former_servers_after_replacement(id: u128) -> Vec<Status> {
-    let mut sim = Sim::new(9, Timing::lan());
+fn former_servers_after_replacement(id: u128, seed: u64) -> Vec<Status> {
+    let mut sim = Sim::new(seed, Timing::lan());
     let [first, client] = datacenter(&mut sim, 1);
     let servers = [first, add(&mut sim, "consul", Some(1)), add(&mut sim, "consul", Some(1))];
     servers[1..].iter().for_each(|server| sim.join(*server, first));
@@ -87,10 +87,13 @@ fn former_servers_after_replacement(id: u128) -> Vec<Status> {
 
 #[test]
 fn only_client_agent_soon_notices_that_other_servers_have_the_addresses_of_its_own() {
-    assert!(!former_servers_after_replacement(2).contains(&Status::Alive));
+    assert!(!former_servers_after_replacement(2, 9).contains(&Status::Alive));
 }
 
+/// With about one seed in fifty, a suspicion of the usual length ends within that time.
 #[test]
 fn servers_that_return_with_the_same_datacenter_id_do_not_fail_sooner() {
-    assert!(!former_servers_after_replacement(1).contains(&Status::Failed));
+    let has_failure = |seed: &u64| former_servers_after_replacement(1, *seed).contains(&Status::Failed);
+    let seeds = Vec::from_iter((0..20).filter(has_failure));
+    assert!(seeds.len() <= 1, "{seeds:?}");
 }

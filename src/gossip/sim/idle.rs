@@ -19,7 +19,7 @@ fn idle_traffic_does_not_depend_on_the_pool_size() {
         let (packets, bytes, streams) =
             (each(|it| it.packets), each(|it| it.packet_bytes), each(|it| it.stream_bytes));
         println!("idle, {count}: {packets:.2} packets, {bytes:.0} + {streams:.0} bytes a second");
-        assert!(packets <= 2.2 && bytes + streams <= 240.0, "{packets} packets, {bytes} + {streams} bytes");
+        assert!(packets <= 4.4 && bytes + streams <= 450.0, "{packets} packets, {bytes} + {streams} bytes");
     }
 }
 

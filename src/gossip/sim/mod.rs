@@ -32,6 +32,8 @@ mod signed;
 #[cfg(test)]
 mod silence;
 #[cfg(test)]
+mod silent_hosts;
+#[cfg(test)]
 mod stale_updates;
 #[cfg(test)]
 mod work;
@@ -113,6 +115,8 @@ pub struct Node {
     pub wakeups: u64,
     /// Bytes of the requests and replies that this node has received over streams.
     pub received_stream_bytes: u64,
+    /// Number of packets and requests that were sent to this node, whether they have arrived or not.
+    pub messages_to: u64,
     pub prover: Arc<CountingProver>,
     starts: u64,
 }
@@ -211,6 +215,7 @@ impl Sim {
             stream_bytes: 0,
             wakeups: 0,
             received_stream_bytes: 0,
+            messages_to: 0,
             prover: Arc::default(),
             starts: 0,
         });

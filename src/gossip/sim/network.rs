@@ -133,6 +133,7 @@ impl Sim {
                 node.packet_bytes += bytes.len() as u64 + PACKET_OVERHEAD;
                 assert!(bytes.len() <= 1352, "a packet of {} bytes", bytes.len());
                 let Some(&at) = self.by_address.get(&to) else { return };
+                self.nodes[at].messages_to += 1;
                 let lost = self.net.loss > 0.0 && self.random.random_bool(self.net.loss);
                 if lost
                     || !self.nodes[at].host_up
@@ -151,6 +152,7 @@ impl Sim {
                 let outcome = Err(RequestError::TimedOut);
                 self.push(now + deadline, Event::Reply { to: from, id, outcome });
                 let Some(&at) = self.by_address.get(&to) else { return };
+                self.nodes[at].messages_to += 1;
                 if !self.nodes[at].host_up || (self.net.blocked)(from, at) || (self.net.blocked)(at, from) {
                     return;
                 }

@@ -30,7 +30,7 @@ fn ping(sim: &mut Sim) -> (bool, Duration) {
     sim.with(LEADER, |machine, now| machine.ping(1, HOST_NAME, now));
     sim.run(Duration::from_secs(1));
     let outcome = sim.nodes[LEADER].pool_events.drain(..).find_map(|(at, event)| match event {
-        PoolEvent::PingFinished { responds, .. } => Some((responds, at - start)),
+        PoolEvent::PingFinished { outcome, .. } => Some((outcome.responds(), at - start)),
         _ => None,
     });
     outcome.expect("the ping has an outcome")

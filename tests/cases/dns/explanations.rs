@@ -25,7 +25,7 @@ pub struct Count {
 fn explain_case(case: &Case, catalog: &catalog::Catalog, question: &Question, reply: &[u8]) -> Explanation {
     let datacenters = case.datacenters();
     let view = View::new(Some(catalog), &case.settings, &case.zones, CatalogState::Current);
-    let view = View { datacenters: &datacenters, ..view };
+    let view = View { datacenters: &datacenters, failed_hosts: Some(&case.hosts), ..view };
     let reader = catalog::View::new(Arc::new(case.catalog.clone()), None);
     let query = ExplainedQuery { packet: question.packet.clone(), client: question.client, response: None };
     explain(&view, (Forwarding::OtherDatacenters, Default::default()), &reader, &query, reply)

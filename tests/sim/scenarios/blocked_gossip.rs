@@ -173,7 +173,10 @@ fn only_server_is_stale_until_it_has_declared_its_silent_members_failed() {
 fn only_server_keeps_the_hosts_of_a_mass_failure() {
     World::run(&[(1, 10)], "dns_config { udp_answer_limit = 20, a_record_limit = 20 }", |world| {
         world.network.block_port(0, 8301);
-        expect_lasting_instances(world, 0, &world.all());
+        expect_lasting_instances(world, 1, &world.others(&[0]));
+        let passing = world.api(0).get("/v1/health/service/web?passing").unwrap();
+        assert_eq!(passing.as_array().unwrap().len(), 11);
+        assert!(world.api(0).resolve("web.service.consul").unwrap().is_stale);
     });
 }
 

@@ -9,7 +9,7 @@ use std::{
 use imbl::ordmap::DiffItem;
 use uuid::Uuid;
 
-use super::sender::TAG;
+use super::{sender::TAG, written};
 use lictor_catalog::{Catalog, FailedHosts, Health, HealthReport, Key, NodeEntry, SERF_HEALTH, Text};
 use lictor_cluster::node::agent_node::is_of_agent;
 use lictor_gossip::{Member, Members, Status};
@@ -27,6 +27,10 @@ pub struct Receiver {
     reports: BTreeMap<Key, Received>,
     /// Whether members must sign their tags, so that a report proves that its host runs.
     are_signed: bool,
+    /// The members whose hosts are silent.
+    silent: BTreeSet<Key>,
+    /// Whether this agent has announced that it is cut off, so that the others list their written failures.
+    is_cut_off: bool,
     is_changed: bool,
     /// When the catalog was last stale. `None` once it has the reported changes, or if it was not stale with a report.
     last_stale: Option<Instant>,
@@ -84,6 +88,23 @@ impl Receiver {
         }
     }
 
+    pub fn set_silent(&mut self, silent: &BTreeSet<Key>) {
+        self.is_changed |= self.silent != *silent;
+        self.silent.clone_from(silent);
+    }
+
+    /// Sets whether this agent has announced that it is cut off from the servers.
+    pub fn set_cut_off(&mut self, is_cut_off: bool) {
+        self.is_changed |= std::mem::replace(&mut self.is_cut_off, is_cut_off) != is_cut_off;
+    }
+
+    /// Keeps the failed members out of responses until the catalog has their failures, because stale responses lack them.
+    pub fn leave_out_failed(&mut self) {
+        for state in self.unwritten.values_mut() {
+            self.is_changed |= std::mem::replace(state, Unwritten::LeftOut) != Unwritten::LeftOut;
+        }
+    }
+
     /// Returns whether more than half of the members are alive.
     pub fn sees_majority(&self) -> bool {
         let alive = self.members.len() - self.failed.len();
@@ -101,9 +122,7 @@ impl Receiver {
         now: Instant,
     ) -> bool {
         if confirmed.is_none() || self.last_stale.is_some() {
-            for state in self.unwritten.values_mut() {
-                self.is_changed |= std::mem::replace(state, Unwritten::LeftOut) != Unwritten::LeftOut;
-            }
+            self.leave_out_failed();
         }
         self.cut_off.clear();
         let Some(confirmed) = confirmed else {
@@ -185,6 +204,9 @@ impl Receiver {
             self.failed.iter().filter(|(name, _)| counts(name)).map(|(name, id)| (name.clone(), *id));
         let received = || self.reports.iter().filter(|(name, _)| counts(name));
         let reports = received().map(|(name, it)| (name.clone(), it.report.clone()));
+        let reports = reports.chain(self.written_failures().filter(|(name, _)| counts(name)));
+        let silent = self.silent.iter().filter(|name| counts(name));
+        let silent = silent.filter_map(|name| Some((name.clone(), node_id(self.members.get(name)?))));
         let left_out = self
             .left_out()
             .filter(|name| counts(name))
@@ -196,13 +218,26 @@ impl Receiver {
         Some(
             FailedHosts::new(failed, reports)
                 .with_majority(self.sees_majority())
-                .with_corrections(corrections),
+                .with_corrections(corrections)
+                .with_silent(silent.collect()),
         )
+    }
+
+    /// Returns the failures that members list for this agent while it is cut off. They replace reports that have ended.
+    fn written_failures(&self) -> impl Iterator<Item = (Key, Arc<HealthReport>)> {
+        let members = self.is_cut_off.then_some(&self.members).into_iter().flatten();
+        members.filter(|(_, member)| member.tag(TAG).is_none()).filter_map(|(name, member)| {
+            let list =
+                member.tag(written::TAG).and_then(|text| HealthReport::parse(node_id(member)?, text))?;
+            Some((name.clone(), Arc::new(list.failures()?)))
+        })
     }
 
     /// Records the new state of a member. `if_failed` applies if it has failed or left.
     fn member_changed(&mut self, name: &Key, member: &Member, if_failed: Unwritten, now: Instant) {
-        let id: Option<Uuid> = member.tag("id").and_then(|id| id.parse().ok());
+        let id = node_id(member);
+        // Its list of written failures may have changed.
+        self.is_changed |= self.is_cut_off;
         self.is_changed |= match member.status.is_present() {
             true => self.failed.remove(name).is_some(),
             false => self.failed.insert(name.clone(), id) != Some(id),
@@ -242,6 +277,10 @@ impl Receiver {
             self.reports.insert(name.clone(), Received { report, ended });
         }
     }
+}
+
+fn node_id(member: &Member) -> Option<Uuid> {
+    member.tag("id")?.parse().ok()
 }
 
 /// Returns whether a node belongs to the agent with this ID, and is not marked as failed. A replica lacks the checks that pass.

@@ -29,8 +29,8 @@ pub struct Sender {
     /// The end of the outage, while the report waits for the catalog.
     outage_end: Option<Instant>,
     is_reporting: bool,
-    /// Whether the host has booted and has had no leader since. Other agents may then have any of its instances as down.
-    pub has_booted: bool,
+    /// Whether other agents may have any of its instances as down, because the host has been away and has had no leader since.
+    pub may_count_as_down: bool,
     /// Why instances would be critical, for those whose service lets DNS return failing ones.
     pub causes: BTreeMap<Key, ReportedCause>,
 }
@@ -69,7 +69,7 @@ impl Sender {
             outage_start: None,
             outage_end: None,
             is_reporting: false,
-            has_booted: false,
+            may_count_as_down: false,
             causes,
         }
     }
@@ -119,7 +119,7 @@ impl Sender {
     /// Forgets what only counts without a leader. With one, the catalog decides about instances without a result.
     fn end_outage(&mut self, own: &BTreeMap<Key, Health>) {
         (self.outage_start, self.outage_end, self.saved) = (None, None, None);
-        self.has_booted = false;
+        self.may_count_as_down = false;
         for (id, tracked) in &mut self.instances {
             tracked.is_new = false;
             if own.get(id) == Some(&Health::Unknown) {
@@ -171,7 +171,7 @@ impl Sender {
             let differs = stored.get(id).is_some_and(|stored| *stored != it.health)
                 || self.causes.get(id) == Some(&ReportedCause::Withdrawal);
             let may_differ =
-                differs || self.has_booted || it.has_changed(outage_start) || is_failing && !is_stored;
+                differs || self.may_count_as_down || it.has_changed(outage_start) || is_failing && !is_stored;
             // Known failures fill the remaining space, for agents whose replica is older than this one.
             let rank = (!may_differ, it.health != Health::Critical, !differs);
             (may_differ || is_failing).then(|| (rank, id.clone(), it.health))

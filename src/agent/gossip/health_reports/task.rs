@@ -7,6 +7,7 @@ use tokio::{sync::watch, time::Instant};
 use super::{
     causes,
     sender::{Draft, LISTED_MAX, Sender, TAG},
+    written::{self, WrittenFailures},
 };
 use lictor_catalog::{Catalog, HealthReport, Subscribe, Text, fold};
 use lictor_cluster::{Cluster, now};
@@ -45,7 +46,9 @@ pub async fn run(
         to_save.send_replace(former.as_ref().map(|report| report.to_string().into()));
     }
     let mut sender = Sender::new(node_id, former);
-    sender.has_booted = registrations.has_booted();
+    sender.may_count_as_down = registrations.has_booted();
+    let mut written = WrittenFailures::new(node_id, fastrand::f64());
+    let mut identity = OwnIdentity::default();
     let report = async {
         let (mut tag, mut seen_changes, mut was_cut_off) = (Tag::default(), None, false);
         loop {
@@ -54,12 +57,16 @@ pub async fn run(
             let is_cut_off = has_catalog && is_cut_off(&cluster, &registrations);
             // An agent may hear a leader although its own writes do not arrive.
             let cannot_write = is_cut_off || has_catalog && registrations.was_cut_off();
+            if identity.has_returned_in_outage(&cluster, &pool, cannot_write).await {
+                sender.may_count_as_down = true;
+            }
             let changes = Some(registrations.change_count());
             if cannot_write || !sender.is_idle() || changes != seen_changes {
                 let draft = {
                     let catalog = stored_catalog(&cluster);
                     let stored = catalog.node(&fold(&cluster.identity().node_name)).map(|node| &**node);
                     let own = registrations.health(stored);
+                    written.track(&own, now());
                     let stored_in_outage = stored.filter(|_| cannot_write || !sender.is_idle());
                     let find = |stored| causes::find((&catalog, stored), &own, || registrations.checks());
                     sender.causes = stored_in_outage.map(find).unwrap_or_default();
@@ -69,16 +76,77 @@ pub async fn run(
                     // After a long outage, anti-entropy would retry too late.
                     cluster.servers_changed();
                 }
+                if draft.is_some() && written.withdraw() {
+                    let _pool_has_ended = pool.set_tag(written::TAG.into(), None).await;
+                }
                 tag.set(&pool, draft).await;
                 if tag.text.is_some() || sender.is_idle() {
                     to_save.send_if_modified(|text| std::mem::replace(text, tag.text.clone()) != *text);
                 }
+            }
+            // The list stays as it is during an outage, which must not change the tags of all hosts.
+            if !cannot_write && tag.text.is_none() && !written.is_idle() {
+                list_written_failures(&mut written, &cluster, &registrations, &pool).await;
             }
             (seen_changes, was_cut_off) = (changes, is_cut_off);
             next_round(EVIDENCE_INTERVAL).await;
         }
     };
     tokio::join!(report, save(file, unsaved));
+}
+
+/// Follows the identity of this agent in gossip. It has a new one after each start, and after it was declared failed.
+#[derive(Default)]
+struct OwnIdentity {
+    /// The generation with which a leader has seen this agent, or for which it has reported already.
+    known_generation: Option<u64>,
+}
+
+impl OwnIdentity {
+    /// Returns whether the catalog may have this host as failed, and no leader can write its return. Only a signed report
+    /// can correct that. An agent that is merely slow to reach a server sends none, because all agents restart in an upgrade.
+    async fn has_returned_in_outage(&mut self, cluster: &Cluster, pool: &Pool, cannot_write: bool) -> bool {
+        let own = cluster.members().borrow().get(&*fold(&cluster.identity().node_name)).cloned();
+        let generation = own.map(|member| member.generation);
+        if generation == self.known_generation {
+            return false;
+        }
+        let is_outage = cannot_write && *pool.admitted().borrow() && !cluster.has_leader_in_gossip();
+        let has_returned = is_outage && pool.requires_proofs().await;
+        if has_returned || !cannot_write {
+            self.known_generation = generation;
+        }
+        has_returned
+    }
+}
+
+/// Updates the tag for the members that are cut off from the servers, if that is due.
+async fn list_written_failures(
+    written: &mut WrittenFailures,
+    cluster: &Cluster,
+    registrations: &Registrations,
+    pool: &Pool,
+) {
+    let members = cluster.members().borrow().clone();
+    let own_name = fold(&cluster.identity().node_name);
+    let is_wanted = members.iter().any(|(name, member)| member.announces_cut_off() && **name != *own_name);
+    if !written.update(is_wanted, members.len(), now()) {
+        return;
+    }
+
+    let mut list = written.sent().cloned();
+    let catalog = stored_catalog(cluster);
+    if let Some((list, stored)) = list.as_mut().zip(catalog.node(&own_name)) {
+        let own = registrations.health(Some(stored));
+        let causes = causes::find((&catalog, stored), &own, || registrations.checks());
+        let failing = Vec::from_iter(causes.iter().filter(|(id, _)| list.health(id).is_some()));
+        let space = written::LISTED_MAX.saturating_sub(list.entries());
+        failing.into_iter().take(space).for_each(|(id, cause)| list.add_cause(id, *cause));
+    }
+    if let Ok(Err(error)) = pool.set_tag(written::TAG.into(), list.map(|list| list.to_string().into())).await
+    {
+        tracing::warn!(%error, "cannot list the failed instances of this agent for a member that is cut off");
+    }
 }
 
 /// The tag of this agent.

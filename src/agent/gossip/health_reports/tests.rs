@@ -11,12 +11,14 @@ use uuid::Uuid;
 use super::{
     Receiver,
     sender::{Sender, TAG},
+    written::{self, WrittenFailures},
 };
 use lictor_catalog::{
     Catalog, Check, Command, Health, HealthReport, Key, Node, Register, SERF_HEALTH, Service, Text,
 };
 use lictor_cluster::node::agent_node::VERSION_META;
-use lictor_gossip::{Member, Members, Status};
+use lictor_gossip::{Member, Members, Status, Timing, sim::Sim};
+use lictor_io::health_timers::EVIDENCE_INTERVAL;
 
 const NODE: Uuid = Uuid::from_u128(1);
 const IDS: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -289,5 +291,136 @@ fn only_a_signed_report_from_after_a_failure_overrides_it() {
                 copy.is_some_and(|web| web.instances().any(|instance| instance.health == Health::Passing));
             assert_eq!(is_healthy, words[2] == "yes", "{step} in {steps}");
         }
+    }
+}
+
+/// A step has the time in seconds, whether a member is cut off, the own instances, and the expected list. The pool has 100
+/// members, and this agent has the last turn.
+#[test]
+fn agent_lists_its_written_failures_only_for_a_member_that_is_cut_off() {
+    let cases = [
+        ("no member is cut off", "0 no pc; 900 no pc"),
+        ("nothing has failed", "0 yes pw; 900 yes pw"),
+        ("new failure", "0 no pc; 50 yes pc; 51 yes pc -c"),
+        ("old failure", "0 no pc; 300 yes pc; 305 yes pc; 306 yes pc -c"),
+        ("next failure", "0 yes pc; 1 yes pc -c; 2 yes cc -c; 6 yes cc -c; 7 yes cc cc"),
+        ("recovery", "0 yes c; 1 yes c c; 20 yes p c; 25 yes p c; 26 yes p"),
+        ("check without a result", "0 yes c?; 1 yes c? c; 20 yes ?? c; 90 yes ?? c"),
+        ("removal", "0 no pp; 1 no p; 60 yes p; 61 yes p -c; 900 yes p -c; 990 yes p -c"),
+        ("old removal", "0 no pp; 1 no p; 301 no p; 302 yes p; 900 yes p"),
+        ("end", "0 yes c; 1 yes c c; 20 no c c; 26 no c"),
+    ];
+    for (title, steps) in cases {
+        let (mut written, start) = (WrittenFailures::new(NODE, 1.0), Instant::now());
+        for step in steps.split("; ") {
+            let words: Vec<&str> = step.split(' ').collect();
+            let now = start + Duration::from_secs(words[0].parse().unwrap());
+            written.track(&healths(words[2]), now);
+            written.update(words[1] == "yes", 100, now);
+            assert_eq!(written.sent().map(letters).as_deref(), words.get(3).copied(), "{title}: {step}");
+        }
+    }
+}
+
+#[test]
+fn long_list_has_the_latest_failures_or_the_other_instances() {
+    for (healthy, lists_first) in [(24, true), (25, false)] {
+        let (mut written, start) = (WrittenFailures::new(NODE, 0.0), Instant::now());
+        let mut own =
+            BTreeMap::from_iter((0..healthy + 40).map(|id| (Key::from(id.to_string()), Health::Passing)));
+        for id in 0..40 {
+            own.insert(id.to_string().into(), Health::Critical);
+            written.track(&own, start + Duration::from_secs(id));
+        }
+        written.update(true, 3, start + Duration::from_secs(40));
+        let list = written.sent().unwrap().failures().unwrap();
+        let has_failed = |id| list.health(id) == Some(Health::Critical);
+        assert_eq!(
+            ["0", "16", "39", "40"].map(has_failed),
+            [lists_first, true, true, false],
+            "{healthy} healthy"
+        );
+    }
+}
+
+/// Every host has an old failure, and some have a new one. Later, a check on all hosts fails at once, and then flaps.
+#[test]
+fn hosts_of_a_large_pool_spread_their_lists() {
+    for members in [1000, 5000] {
+        let start = Instant::now();
+        let mut sent_in_second = [0; 400];
+        let mut latest_new = 0;
+        for host in 0..members {
+            let mut written = WrittenFailures::new(NODE, host as f64 / members as f64);
+            let has_new_failure = host % 100 == 99;
+            written.track(&healths(if has_new_failure { "cp" } else { "cc" }), start);
+            let mut first = None;
+            for (second, sent) in sent_in_second.iter_mut().enumerate() {
+                let now = start + Duration::from_secs(600 + second as u64);
+                let own = if second < 100 { "ccp" } else { ["ccc", "ccp"][second / 200 * second % 2] };
+                written.track(&healths(own), now);
+                if written.update(true, members, now) {
+                    *sent += 1;
+                    first = first.or(Some(second));
+                }
+            }
+            latest_new = latest_new.max(first.filter(|_| has_new_failure).unwrap_or(0));
+        }
+        let most = sent_in_second.chunks(10).map(|seconds| seconds.iter().sum::<usize>() / 10).max().unwrap();
+        println!("{members} members: a new failure within {latest_new} s, and at most {most} lists a second");
+        assert!(latest_new <= members / 100 && most <= 120, "{members} members");
+    }
+}
+
+/// The first member announces its fault. Every tenth host has an old failure, and every hundredth a new one.
+#[test]
+#[ignore = "a measurement: cargo test --profile second-tier -p lictor-agent lists_reach -- --ignored --nocapture"]
+fn lists_reach_the_agent_that_is_cut_off() {
+    for members in [10, 1000, 5000] {
+        let mut sim = Sim::pool(members, 1, Timing::lan());
+        let start = sim.now;
+        let is_new = |host: usize| host % 100 == 9;
+        let with_failure = |host: usize| {
+            let mut written = WrittenFailures::new(NODE, fastrand::Rng::with_seed(host as u64).f64());
+            written.track(&healths("c"), if is_new(host) { start } else { start - Duration::from_secs(600) });
+            (host, written)
+        };
+        let mut hosts = BTreeMap::from_iter((9..members).step_by(10).map(with_failure));
+        sim.with(0, |machine, now| machine.set_tag(Member::CUT_OFF_TAG.into(), Some("1".into()), now))
+            .unwrap();
+        let (mut new_after, mut all_after) = (Duration::ZERO, Duration::ZERO);
+        while !hosts.is_empty() {
+            sim.run(EVIDENCE_INTERVAL);
+            for (host, written) in &mut hosts {
+                if written.update(sim.members(*host)["node-0"].announces_cut_off(), members, sim.now) {
+                    let list = written.sent().map(|list| list.to_string().into());
+                    sim.with(*host, |machine, now| machine.set_tag(written::TAG.into(), list, now)).unwrap();
+                }
+            }
+            all_after = sim.now - start;
+            if hosts.keys().any(|host| is_new(*host)) {
+                new_after = all_after;
+            }
+            hosts.retain(|host, _| sim.members(0)[&*sim.nodes[*host].name].tag(written::TAG).is_none());
+        }
+        println!(
+            "{members} members: the new failures arrive within {new_after:?}, and all within {all_after:?}"
+        );
+        assert_eq!(sim.false_failures, []);
+    }
+}
+
+#[test]
+fn only_an_agent_that_is_cut_off_applies_a_list_of_written_failures() {
+    let mut oak = Member::clone(&members("alive", "-")["oak"]);
+    Arc::make_mut(&mut oak.tags).insert(written::TAG.into(), report("cp").to_string().into());
+    let catalog = catalog("pc");
+    let mut receiver = Receiver::default();
+    receiver.follow(Members::unit("oak".into(), Arc::new(oak)), Instant::now());
+    for is_cut_off in [false, true, false] {
+        receiver.set_cut_off(is_cut_off);
+        let hosts = receiver.take_changed([].into_iter()).unwrap_or_default();
+        let copy = hosts.apply_reports(catalog.service("web").unwrap());
+        assert_eq!(copy.map(|web| web.health_counts().critical), is_cut_off.then_some(2));
     }
 }

@@ -71,8 +71,8 @@ function Datacenter({ name, distance }) {
   const size = (/** @type {Part<unknown>} */ { Total, Failing }) =>
     html`${visible(Total)}${Failing > 0 && html`, <span class="critical">${number(Failing)} failing</span>`}`;
   const copy = agent.Catalogs[name];
-  const age =
-    copy && html`${ageText(copy.AgeSeconds)} old${!copy.Current && html`, <span class="critical">outdated</span>`}`;
+  const outdated = copy?.Reason && html`, <span class="critical">outdated</span>, because ${copy.Reason}`;
+  const age = copy && html`${ageText(copy.AgeSeconds)} old${outdated}`;
   const pairs = [
     ["Services", data ? size(data.Services) : ""],
     ["Nodes", data ? size(data.Nodes) : ""],

@@ -19,7 +19,7 @@ type AgentOverview = {
   ACLsEnabled: boolean;
   PageReadOnly: boolean;
   LictorVersion: string;
-  Catalogs: Record<string, { AgeSeconds: number; Current: boolean } | null>;
+  Catalogs: Record<string, { AgeSeconds: number; Current: boolean; Reason?: string } | null>;
 };
 type AgentEvent = { Time: string; Status: string; Text: string; Service?: string; Node?: string };
 type HealthEvent = AgentEvent & { Node: string; Service: string; ServiceID: string; Before: string; After: string };

@@ -11,7 +11,7 @@ use crate::leader::{
     reconcile::{FailureConfidence, reconcile},
 };
 use lictor_catalog::{Key, Text, fold};
-use lictor_gossip::Status as MemberStatus;
+use lictor_gossip::{PingOutcome, Status as MemberStatus};
 
 const ALIVE: &str = "Agent alive and reachable";
 const NOT_ALIVE: &str = "Agent not live or unreachable";
@@ -25,6 +25,8 @@ struct World {
     written: usize,
     /// Failed members that respond to pings.
     responding: BTreeSet<Key>,
+    /// Failed members whose hosts refuse connections.
+    refusing: BTreeSet<Key>,
     /// Whether members that are alive respond to pings.
     reaches_members: bool,
 }
@@ -40,6 +42,7 @@ impl World {
             now,
             written: 0,
             responding: BTreeSet::new(),
+            refusing: BTreeSet::new(),
             reaches_members: true,
         };
         world.settle();
@@ -76,7 +79,12 @@ impl World {
                 |key: &Key| self.members.get(key).is_some_and(|it| it.status == MemberStatus::Alive);
             let responds =
                 |key: &Key| self.responding.contains(key) || (self.reaches_members && is_alive(key));
-            news = self.reconciler.pinged(&pinged.into_iter().filter(responds).collect(), self.now);
+            let outcome = |key: Key| match key {
+                _ if responds(&key) => (key, PingOutcome::Responds),
+                _ if self.refusing.contains(&key) => (key, PingOutcome::Refused),
+                _ => (key, PingOutcome::Silent),
+            };
+            news = self.reconciler.pinged(&pinged.into_iter().map(outcome).collect(), self.now);
         }
         let before = self.written;
         loop {
@@ -460,6 +468,32 @@ fn failures_are_doubted_only_if_almost_no_client_agent_responds() {
             (unconfirmed, failed - unconfirmed),
             "{failed} of {clients}"
         );
+    }
+}
+
+#[test]
+fn catalog_lacks_failures_only_if_most_doubted_hosts_are_silent() {
+    // client agents, failed ones, those of them that respond, those that refuse, whether the catalog lacks failures
+    let table = [
+        (11, 10, 0, 0, true),
+        (300, 300, 0, 0, true),
+        (11, 11, 0, 5, true),
+        (11, 11, 0, 6, false),
+        (11, 11, 11, 0, false),
+        (11, 3, 1, 0, false),
+        (30, 12, 0, 0, false),
+    ];
+    for row @ (clients, failed, responding, refusing, expected) in table {
+        let mut world = World::of(names(clients), MassFailure::default());
+        world.responding.extend(names(responding).map(Key::from));
+        world.refusing.extend(names(refusing).map(Key::from));
+        names(failed).for_each(|name| world.set(&name, MemberStatus::Failed));
+        for _ in 0..3 {
+            world.after(5).settle();
+            assert_eq!(world.reconciler.holds_back_silent_hosts(), expected, "{row:?}");
+        }
+        world.reconciler.confirm(None);
+        assert!(!world.reconciler.holds_back_silent_hosts(), "{row:?}");
     }
 }
 

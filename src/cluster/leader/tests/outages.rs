@@ -46,12 +46,12 @@ impl Datacenter {
         let now = self.sim.now;
         self.reconciler.follow(self.sim.members(0), &self.catalog, now);
         let outcomes = self.sim.nodes[0].pool_events.iter().filter_map(|(_, event)| match event {
-            PoolEvent::PingFinished { id, responds } => Some((*id as usize, *responds)),
+            PoolEvent::PingFinished { id, outcome } => Some((*id as usize, *outcome)),
             _ => None,
         });
         if let Some(pinged) = self.pinged.take_if(|pinged| outcomes.clone().count() == pinged.len()) {
-            let responding = outcomes.filter(|(_, responds)| *responds).map(|(id, _)| pinged[id].clone());
-            self.reconciler.pinged(&responding.collect(), now);
+            self.reconciler
+                .pinged(&outcomes.map(|(id, outcome)| (pinged[id].clone(), outcome)).collect(), now);
         }
         if let Some(pinged) = self.reconciler.judge(&self.catalog, now) {
             self.sim.nodes[0].pool_events.clear();

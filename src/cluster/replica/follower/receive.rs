@@ -17,7 +17,10 @@ use super::{
     reception::{Reception, WaitFacts, WaitFailure, judge},
     retry::{Connected, Retry},
 };
-use crate::replica::{choice::Followed, coordinates};
+use crate::{
+    replica::{choice::Followed, coordinates},
+    staleness::Staleness,
+};
 use lictor_catalog::{Catalog, Digester, ReplicaRow, ReplicaUpdate, Secret, Topic};
 use lictor_io::{
     health_timers::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL},
@@ -120,6 +123,7 @@ impl Replica {
             silence_max = REPLICA_REPORT_INTERVAL + REPLICA_LAG_MAX;
             let is_first = !replace(&mut has_received, true);
             let is_lagging = end.is_lagging;
+            let reason_of_server = end.stale_reason;
             // In its own datacenter, this agent learns of failures by gossip.
             let lacks_failures = end.lacks_failures && self.0.node_cache.is_none();
             let size = std::mem::take(&mut bytes) + end.coordinates.len();
@@ -148,6 +152,8 @@ impl Replica {
                     bytes: memory,
                     report_interval,
                     lacks_failures_since: lacks_failures.then_some(complete_at),
+                    awaits_failures: lacks_failures && state.staleness(Instant::now()) != Staleness::Current,
+                    reason_of_server,
                 }
             });
             if is_lagging {

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 use super::DeferredQueries;
 use crate::{
     authority::Authority,
-    outage::CatalogState,
     respond::{DeferredQuery, Outcome, Responder, View},
     settings::Settings,
     stats::query_log,
@@ -32,7 +31,7 @@ impl DeferredQueries {
         let (published, query) = (&self.shared.published, deferred.query()?);
         let snapshot = published.load();
         let view = snapshot.view();
-        let (settings, is_current) = (view.settings, view.state == CatalogState::Current);
+        let (settings, is_current) = (view.settings, published.freshness.has_all_writes());
         let request = Request {
             packet,
             query: &query,

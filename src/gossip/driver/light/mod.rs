@@ -102,6 +102,7 @@ impl LightPools {
         let members = watch::Sender::new(Members::new());
         let admitted = watch::Sender::new(false);
         let shared = Arc::new(Shared {
+            silent_hosts: watch::Sender::default(),
             events: broadcast::channel(QUEUE_MAX).0,
             members: members.subscribe(),
             admitted: admitted.subscribe(),

@@ -6,6 +6,7 @@ mod elsewhere;
 mod kubernetes;
 mod note;
 mod sandbox;
+mod stale;
 mod unchecked;
 
 use std::{
@@ -16,7 +17,7 @@ use std::{
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
 use self::note::NoteKind;
@@ -224,27 +225,7 @@ fn command(addr: SocketAddr, explanation: &Explanation) -> String {
 
 /// Explains how up to date the catalog of this agent is, and where to look for a missing service.
 fn add_notes(call: &Call, explanation: &mut Explanation) {
-    let cluster = &call.api.cluster;
-    let replica = cluster.replica().map(|replica| *replica.state().borrow());
-    match replica {
-        Some(replica)
-            if cluster
-                .client()
-                .and_then(|client| client.connected_until())
-                .is_none_or(|until| until <= Instant::now()) =>
-        {
-            let age = replica.age().map_or(String::new(), |age| format!(" for {} s", age.as_secs()));
-            let problem = cluster.rpc().problem().map_or(String::new(), |problem| format!(" ({problem})"));
-            let what = "the response comes from the last known catalog";
-            explanation.notes.push(format!("no server with a leader has responded{age}{problem}; {what}"));
-        }
-        None if !cluster.contact().has_leader => {
-            let age = cluster.contact().age.as_secs();
-            let what = "the response comes from the last known catalog, and registrations are not possible";
-            explanation.notes.push(format!("the servers have had no leader for {age} s; {what}"));
-        }
-        _ => {}
-    }
+    explanation.notes.extend(stale::notes(&call.api.cluster, &explanation.datacenter));
     // The explanation of a connection says more precisely what is missing.
     let is_missing =
         explanation.has_reasons && explanation.instances_total == 0 && call.query.get("from").is_none();

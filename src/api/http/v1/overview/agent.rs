@@ -1,6 +1,8 @@
 //! `/v1/agent/overview`, which Consul does not have: the settings of this agent that the web page needs with any
 //! token, and the age of its copies of the catalogs.
 
+use std::time::Duration;
+
 use tokio::time::Instant;
 
 use crate::http::{
@@ -10,8 +12,8 @@ use crate::http::{
 };
 use lictor_catalog::acl::Resource;
 use lictor_client::routes::{AgentOverview, Freshness};
-use lictor_cluster::Replica;
-use lictor_io::health_timers::REPLICA_LAG_MAX;
+use lictor_cluster::Staleness;
+use lictor_rpc::StaleReason;
 
 pub const ROUTES: &[Route] =
     &[Route::get("/v1/agent/overview", Objects, |call| Box::pin(overview(call))).rejects(Enterprise::None)];
@@ -19,15 +21,13 @@ pub const ROUTES: &[Route] =
 async fn overview(call: Call) -> Outcome {
     let cluster = &call.api.cluster;
     let identity = cluster.identity();
-    let own = match cluster.raft() {
-        Some(raft) => raft
-            .catalog_age()
-            .map(|age| Freshness { age_seconds: age.as_secs(), current: age <= REPLICA_LAG_MAX }),
-        None => cluster.replica().and_then(freshness),
-    };
+    let own = cluster.catalog_age().map(|age| freshness(age, cluster.staleness()));
     let mut catalogs = vec![(identity.datacenter.to_string(), own)];
     for other in cluster.known_datacenters().by_distance() {
-        catalogs.push((other.name().to_string(), other.replica().as_deref().and_then(freshness)));
+        let state = other.replica().map(|replica| *replica.state().borrow());
+        let copy =
+            state.and_then(|state| Some(freshness(state.usable_age()?, state.staleness(Instant::now()))));
+        catalogs.push((other.name().to_string(), copy));
     }
     let may_name = call.may_list(Resource::Node, &*identity.node_name);
     Reply::serialized(&AgentOverview {
@@ -42,10 +42,7 @@ async fn overview(call: Call) -> Outcome {
     })
 }
 
-/// Returns `None` if the replica cannot be used.
-fn freshness(replica: &Replica) -> Option<Freshness> {
-    let state = *replica.state().borrow();
-    let current = state.current_until().is_some_and(|until| until > Instant::now());
-    let age = if state.is_unusable { None } else { state.age() };
-    age.map(|age| Freshness { age_seconds: age.as_secs(), current })
+fn freshness(age: Duration, staleness: Staleness) -> Freshness {
+    let reason = staleness.reason().map(StaleReason::text);
+    Freshness { age_seconds: age.as_secs(), current: reason.is_none(), reason }
 }
