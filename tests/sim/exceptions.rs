@@ -32,7 +32,7 @@ macro_rules! exceptions {
 
 exceptions! {
     // Wrong answers and other results.
-    ChangeOnItsWay: Unavoidable("Checks, gossip and replication take time. A change has 30 s."),
+    ChangeOnItsWay: Unavoidable("Checks, gossip and replication take time. A change has 30 s, or 90 s if the agent is cut off from the servers."),
     NoWorkingServers: Unavoidable("Only the servers can add an instance, or bring news from another datacenter."),
     UnreliableGossip: Unavoidable("Across a cut, a freeze or a poor network, a living host looks like a dead one."),
     OutdatedGossip: Unavoidable("A member that was cut off passes on old news until their host refutes them."),
@@ -47,6 +47,7 @@ exceptions! {
     RepeatedSerials: Unavoidable("After all servers went back to older disks, none knows the last serial of the zone."),
     IncomparableHistories: Unavoidable("Servers record changes with their own disks and clocks, which a fault has changed."),
     LeaderSeesFailure: Choice("operate/members.md", "Its check `serfHealth` is critical, so DNS responses leave out its services"),
+    HeldBackFailure: Choice("operate/members.md", "The catalog keeps these hosts as healthy, sessions continue"),
     RemovedVoter: Choice("operate/members.md", "The leader removes a failed server from the Raft peers"),
     ExitAfterFailedSync: Choice("reference/membership.md", "The server exits, because it cannot know what its disk has stored"),
     OldStoredReplica: Choice("operate/members.md", "A power failure loses the changes since the replica was last saved"),
@@ -57,7 +58,6 @@ exceptions! {
     DeniedWrite: Choice("reference/stale-responses.md", "Denied writes cause no report"),
     JoinNeedsTcp: Choice("reference/stale-responses.md", "An agent that starts gets its list of members over TCP"),
     HostMissesNewKey: Choice("reference/secrets.md", "A host that can open no connection to a server in that time counts as failed until it can"),
-    WrittenFailure: KnownDefect("An agent that is cut off from the servers keeps an instance whose host has written its failure."),
     TwoSurvivors: KnownDefect("If all but two members die together, a dead host or a failed instance can stay in stale responses for up to 60 s."),
     ClientKeepsBlockedServer: KnownDefect("A client agent keeps a server that cannot open connections, so HTTP for another datacenter fails."),
     RedialsForOlderReplica: KnownDefect("If all servers restart with an older replica of an unreachable datacenter, up to 100 client agents connect every second."),

@@ -112,6 +112,9 @@ pub fn check_answers(world: &mut World, faults: &[Fault], changes_keys: bool) {
                 if [datacenter, PRIMARY].iter().any(|name| !facts.can_write(at, name)) {
                     return Ok(());
                 }
+                if Exception::HeldBackFailure.excuses(facts.holds_back_failures(datacenter)) {
+                    return Ok(());
+                }
                 let instances = match passing_instances(host.api, datacenter) {
                     Err(error) if excuse_blocked_server(&facts, at, datacenter, start, &error) => {
                         return Ok(());

@@ -22,6 +22,9 @@ pub fn check_answer(facts: &Facts, at: usize, datacenter: &str, answer: &Answer)
     let reach = facts.reach_of(at, datacenter);
     let (is_right, expected) = match reach {
         Reach::None => (is_marked, "a stale response".into()),
+        Reach::Full if facts.holds_back_failures(datacenter) => {
+            (answer.addresses == living, format!("{living:?}, stale or not"))
+        }
         Reach::Full if facts.can_store(datacenter) => (is_true, format!("{living:?}")),
         Reach::Full | Reach::Partial => (is_true || is_marked, format!("{living:?} or a stale response")),
     };

@@ -290,6 +290,13 @@ impl Facts {
                 .any(|server| server != at && is_source(server))
     }
 
+    /// Returns whether at least ten client agents are lost and at most a tenth remain, so that the leader doubts its gossip.
+    pub fn holds_back_failures(&self, datacenter: &str) -> bool {
+        let clients = self.agents(datacenter).filter(|at| self.hosts[*at].role == Role::ClientAgent);
+        let (reached, lost): (Vec<_>, Vec<_>) = clients.partition(|at| self.is_member(*at));
+        lost.len() >= 10 && 10 * reached.len() <= reached.len() + lost.len()
+    }
+
     /// Returns whether a host runs, and gossip can show that to the leader.
     pub fn is_member(&self, at: usize) -> bool {
         let host = &self.hosts[at];

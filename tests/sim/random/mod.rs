@@ -31,6 +31,7 @@ mod routine;
 mod secondary;
 mod services;
 mod setup;
+mod silence;
 pub mod sizes;
 mod small;
 mod solo;
@@ -42,6 +43,8 @@ pub mod undo;
 pub mod users;
 pub mod verdict;
 mod watch;
+
+use std::ops::RangeInclusive;
 
 use fastrand::Rng;
 
@@ -66,6 +69,9 @@ scenarios![
     storm: 0..2,
     short_storm_in_one_datacenter: 0..4,
     mass_failure: 0..2,
+    held_back_failure: 0..2,
+    power_loss: 0..2,
+    cut_off_agent: 0..2,
     blocked_connections: 0..2,
     blocked_gossip: 0..2,
     early_image: 0..3,
@@ -112,18 +118,46 @@ fn run_faults(complete: impl FnOnce(Setup) -> Setup) {
 
 /// Ten or more client agents fail together. The leader still reaches some, so it has no reason for doubt.
 fn mass_failure() {
+    run_mass_failure(14, 10..=12, seed() % 3);
+}
+
+/// At most one client agent remains, so the leader holds the failures back. No seed only kills the agents: their
+/// programs would still run, and stay in DNS.
+fn held_back_failure() {
+    run_mass_failure(11, 10..=11, seed() % 2);
+}
+
+fn run_mass_failure(clients: usize, failing: RangeInclusive<usize>, kind: u64) {
     let mut random = Rng::with_seed(seed());
-    Trial::run(&Setup::select(&mut random, &[(3, 14)], true), |trial| {
+    Trial::run(&Setup::select(&mut random, &[(3, clients)], true), |trial| {
         let mut hosts = trial.world.clients(PRIMARY);
         random.shuffle(&mut hosts);
-        hosts.truncate(random.usize(10..=12));
+        hosts.truncate(random.usize(failing));
         hosts.extend(random.bool().then(|| trial.world.leader(PRIMARY)));
-        let fault = match seed() % 3 {
+        let fault = match kind {
             0 => Fault::LosePower(hosts),
             1 => Fault::Cut { to: trial.world.others(&hosts), from: hosts, both_ways: true },
             _ => Fault::Kill(hosts),
         };
         trial.go_through(&[fault], random);
+    });
+}
+
+/// Any one host loses power.
+fn power_loss() {
+    run_on_any_host(|host| Fault::SwitchOff(vec![host]));
+}
+
+/// Any one agent is cut off from the servers, while an instance on another host stops.
+fn cut_off_agent() {
+    run_on_any_host(|host| Fault::BlockPort(host, 8300));
+}
+
+fn run_on_any_host(fault: fn(usize) -> Fault) {
+    let mut random = Rng::with_seed(seed());
+    Trial::run(&Setup::select(&mut random, &[(3, 3)], true), |trial| {
+        let host = random.usize(..trial.world.hosts.len());
+        trial.go_through(&[fault(host)], random);
     });
 }
 

@@ -3,7 +3,8 @@
 //!
 //! 1. An agent with a replica never fails.
 //! 2. A healthy instance that the agent can reach is not missing.
-//! 3. A dead instance is gone within 30 s wherever the agent can know, and does not come back.
+//! 3. A dead instance is gone within 30 s wherever the agent can know, and does not come back. An agent that is cut off
+//!    from working servers can know after 60 s.
 //! 4. While an answer has been wrong for 30 s, the status of the agent is not green. A [`Suspension`] does not affect
 //!    this rule; `is_wrong` says which answers count.
 
@@ -25,6 +26,8 @@ use crate::{api::Answer, exceptions::Exception};
 
 /// The milliseconds that a change may take to reach an answer, and a wrong answer to reach the status.
 pub const LIMIT: u64 = 30_000;
+/// The further milliseconds in which an agent announces that it is cut off, so that hosts list their written failures.
+pub const ANNOUNCEMENT: u64 = 60_000;
 /// The milliseconds after a death in which an instance may still appear, because an earlier recovery is written late.
 const LAST_RETURN: u64 = 10_000;
 /// The milliseconds in which the leader writes that a failed host is alive again.
@@ -135,16 +138,18 @@ struct Instance {
     has_unseen_start: bool,
     /// Whether the agent has answered with it, and neither has lost data since.
     is_known: bool,
-    /// Whether its invited host has booted, and there has been no quorum since.
-    has_booted: bool,
+    /// Whether the agent of its invited host has started, and there has been no quorum since.
+    has_started: bool,
     /// Since when the report of that host can bring it back to the agent.
     reported_since: Option<u64>,
     /// Whether its host was frozen or cut off before the agent had to know of the death. The agent then leaves it out
     /// because of its host, and may take it back with that host.
     was_hidden: bool,
     /// Whether its host may have written its death while the agent did not follow the leader. A host reports only what
-    /// differs from its own catalog, so gossip then does not show that death.
+    /// differs from its own catalog, so gossip shows that death only after the agent has announced its fault.
     may_lack_write: bool,
+    /// Since when the agent can announce that, because it sees a leader in gossip.
+    announceable_since: Option<u64>,
     /// When the agent last regained contact with a member that may list the host as failed. The agent believes that member
     /// until the host refutes it.
     rumored_at: Option<u64>,
@@ -313,16 +318,16 @@ impl Model {
         instance.may_be_unsaved |= disturbance.is_some();
         instance.missing_excuse = disturbance.or(instance.missing_excuse);
 
-        // A host that boots without a quorum needs no server to bring a known instance back.
+        // An agent that starts without a quorum needs no server to bring a known instance back.
         instance.is_known &= is_judged;
-        instance.has_booted &= facts.majority(&facts.hosts[host].datacenter).is_empty();
+        instance.has_started &= facts.majority(&facts.hosts[host].datacenter).is_empty();
         let hears_report = is_neighbour
             && facts.hosts[at].responds
             && [at, host].iter().all(|agent| facts.hosts[*agent].has_good_network())
             && sees(facts, at, host)
             && !hears_false_failure(facts, at, host)
             && !self.has(Suspension::KeysChange);
-        let is_reported = instance.has_booted && instance.is_known && is_healthy && hears_report;
+        let is_reported = instance.has_started && instance.is_known && is_healthy && hears_report;
         follow(&mut instance.reported_since, now, is_reported);
 
         let is_connected = observer.is_connected && (!has_agent || facts.reach(host) == Reach::Full);
@@ -334,6 +339,13 @@ impl Model {
         let follows_leader = facts.hosts[at].responds && facts.reach(at) == Reach::Full;
         instance.may_lack_write |= has_agent && facts.reach(host) != Reach::None && !follows_leader;
         instance.may_lack_write &= !facts.hosts[host].serves && !instance.is_gone;
+        let servers = facts.majority(&facts.hosts[at].datacenter);
+        let sees_leader = !servers.is_empty() && servers.iter().all(|server| facts.has_gossip(at, *server));
+        let can_announce = facts.hosts[at].responds && !follows_leader && sees_leader;
+        follow(&mut instance.announceable_since, now, can_announce);
+        let awaits_list = has_agent
+            && instance.may_lack_write
+            && !has_lasted(instance.announceable_since, now, ANNOUNCEMENT);
         let unwritten =
             report_obstacle(facts, host).or(self.may_miss_key(host).then_some(Exception::HostMissesNewKey));
         let obstacle = if has_agent && self.has(Suspension::LacksRights(host)) {
@@ -347,7 +359,8 @@ impl Model {
                 (!has_agent && !self.has_witness(at, instance), Exception::NoWitness),
                 (self.uninformed.contains(&at), Exception::JoinNeedsTcp),
                 (self.may_have_mixed_keys(&facts.hosts[at].datacenter), Exception::HostMissesNewKey),
-                (has_agent && instance.may_lack_write, Exception::WrittenFailure),
+                (awaits_list && can_announce, Exception::ChangeOnItsWay),
+                (awaits_list, Exception::NoWorkingServers),
             ]))
         };
         let is_dead = !(is_healthy || has_agent && facts.hosts[host].is_starting);
@@ -431,7 +444,7 @@ impl Model {
                 missing_excuse: instance.missing_excuse.or(is_new.then_some(Exception::ChangeOnItsWay)),
                 has_unseen_start: true,
                 is_known: instance.is_known && !loses_replicas && !has_older_data,
-                has_booted: has_booted && self.facts.hosts[at].is_invited || instance.has_booted,
+                has_started: self.facts.hosts[at].is_invited,
                 may_lack_write: instance.may_lack_write,
                 cut_off_at: instance.cut_off_at,
                 ..Instance::default()
@@ -452,6 +465,7 @@ impl Model {
                 instance.may_be_unsaved |= loses_replicas || has_older_data;
                 instance.is_known &= !loses_replicas && !has_older_data;
                 instance.reported_since = None;
+                instance.announceable_since = None;
                 instance.savable_since = None;
                 instance.dead_excuse = Some(Exception::OldStoredReplica);
                 (instance.connected_since, instance.knowable_since, instance.is_gone) = (None, None, false);

@@ -19,7 +19,10 @@ pub fn check_current(world: &mut World) {
             if facts.reach(at) == Reach::Full && facts.can_store(&host.datacenter) {
                 let overview = host.api.get("/v1/agent/overview")?;
                 let replica = &overview["Catalogs"][&host.datacenter];
-                if replica["Current"] != true {
+                let lacks_only_failures = replica["Reason"].to_string().contains("holds back");
+                if replica["Current"] != true
+                    && !(lacks_only_failures && facts.holds_back_failures(&host.datacenter))
+                {
                     return Err(format!("{} has {replica}", host.name));
                 }
             }

@@ -20,13 +20,14 @@ use super::{
     health_history::check_histories,
     large_keys::LargeKeys,
     messages,
-    model::{LIMIT, Suspension},
+    model::{ANNOUNCEMENT, LIMIT, Suspension},
     parents::check_parents,
     policy, records, repeats, replicas, reports,
     role::{Course, Moves},
     secondary::Secondary,
     services,
     setup::Setup,
+    silence,
     sizes::Sizes,
     solo,
     states::check_states,
@@ -169,6 +170,7 @@ impl Trial<'_> {
             let dials = Dials::read(self.world);
             self.begin_faults(&round, faults, &snapshots, &mut random);
             round.using_deposed_primary.lock().unwrap().retain(|datacenter| datacenter == PRIMARY);
+            silence::check_after_power_loss(self.world, faults);
             self.check_in_faults(&round, faults, &mut random);
             round.is_resting.store(false, Relaxed);
             self.heal(faults);
@@ -246,10 +248,18 @@ impl Trial<'_> {
         if Exception::StormJudgesOnlyAnswers.excuses(matches!(faults, [Fault::Storm(_)])) {
             return;
         }
-        let end = now() + FAULT_MIN;
+        let mut end = now() + FAULT_MIN;
         let lasts = faults.iter().any(Fault::lasts);
+        let mut stopped = Vec::new();
         if lasts && random.bool() {
-            let at = faults[0].hampered_host().unwrap_or_else(|| random.usize(..world.hosts.len()));
+            stopped.push(faults[0].hampered_host().unwrap_or_else(|| random.usize(..world.hosts.len())));
+        }
+        if let [Fault::BlockPort(cut_off, 8300)] = *faults {
+            let neighbours = world.agents(&world.hosts[cut_off].datacenter);
+            stopped.extend(neighbours.into_iter().rfind(|at| *at != cut_off));
+            end += ANNOUNCEMENT;
+        }
+        for at in stopped {
             say(&format!("{} stops its instance", world.hosts[at].name));
             services::set_running(world.api(at), false);
         }

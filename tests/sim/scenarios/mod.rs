@@ -75,6 +75,7 @@ mod service_certificates;
 mod service_roles;
 mod sessions;
 mod sick_leader;
+mod silent_hosts;
 mod simulator;
 mod slips;
 mod sources;
@@ -90,6 +91,7 @@ mod wary_hosts;
 mod wire;
 mod without_quorum;
 mod write_events;
+mod written_failures;
 
 pub const ALL: &[&[crate::runner::Scenario]] = &[
     audit::SCENARIOS,
@@ -164,6 +166,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     servers::SCENARIOS,
     sessions::SCENARIOS,
     sick_leader::SCENARIOS,
+    silent_hosts::SCENARIOS,
     simulator::SCENARIOS,
     sources::SCENARIOS,
     status::SCENARIOS,
@@ -180,4 +183,5 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     wary_hosts::SCENARIOS,
     without_quorum::SCENARIOS,
     write_events::SCENARIOS,
+    written_failures::SCENARIOS,
 ];
