@@ -123,7 +123,7 @@ impl<'a> AnswerContext<'a> {
 
     #[inline]
     pub(crate) fn silent_hosts_for(&self, criteria: Criteria) -> Option<&'a FailedHosts> {
-        self.silent_hosts.filter(|_| criteria.uses_failed_hosts())
+        if criteria.uses_failed_hosts() { self.silent_hosts } else { None }
     }
 }
 

@@ -31,7 +31,8 @@ impl DeferredQueries {
         let (published, query) = (&self.shared.published, deferred.query()?);
         let snapshot = published.load();
         let view = snapshot.view();
-        let (settings, is_current) = (view.settings, published.freshness.has_all_writes());
+        let settings = view.settings;
+        let is_current = published.freshness.has_all_writes();
         let request = Request {
             packet,
             query: &query,
