@@ -3,6 +3,8 @@
 use super::problem::Problem;
 use lictor_cluster::problems::Code;
 
+const CAUSE: &str = "the overloaded servers may be the cause";
+
 /// The problems that an overload can cause, and whose advice names ports, disks or stopped servers.
 const SYMPTOMS: [Code; 11] = [
     Code::CatalogLags,
@@ -27,7 +29,11 @@ pub(super) fn name_cause(problems: &mut [Problem]) {
     problems.sort_by_key(|problem| (!is_overload(problem), problem.code != Code::LargestWriter.row().name));
     for problem in problems {
         if let Some(code) = SYMPTOMS.iter().find(|code| code.row().name == problem.code) {
-            problem.text = problem.text.replace(code.row().advice, "the overloaded servers may be the cause");
+            // A lag has the advice for its reason instead of the usual one.
+            problem.text = match problem.text.split_once(", because ") {
+                Some((summary, _)) if *code == Code::CatalogLags => format!("{summary}; {CAUSE}"),
+                _ => problem.text.replace(code.row().advice, CAUSE),
+            };
         }
     }
 }
