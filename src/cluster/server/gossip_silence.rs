@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::{Server, poll::POLL_INTERVAL, survey_task::LEADER_WAIT};
 use crate::{leader::Term, problems::Code};
 use lictor_catalog::fold_key;
-use lictor_gossip::{Pool, Presence, Status};
+use lictor_gossip::{PingOutcome, Pool, Presence, Status};
 use lictor_io::{driver::Driver, health_timers::GOSSIP_SILENCE_MAX, mutex::lock};
 
 /// How long this server and the leader have had no response to their gossip, as of the last check.
@@ -78,11 +78,13 @@ impl Server {
     }
 
     /// Pings the other voters and some living members. Returns true if at least one was pinged and none has responded.
+    /// For the only voter, a refusal counts as a response: stale answers would leave out the programs of crashed agents.
     async fn reaches_nobody(&self, pool: &Pool) -> bool {
         let members = self.members.borrow().clone();
         let voters =
             self.raft.servers().into_iter().filter(|server| server.votes && server.id != self.raft.id());
         let mut pinged = BTreeSet::from_iter(voters.map(|voter| fold_key(&voter.peer.name)));
+        let is_only_voter = pinged.is_empty();
         let own = fold_key(&self.identity.node_name);
         let running = members.iter().filter(|(key, member)| {
             **key != own
@@ -91,7 +93,9 @@ impl Server {
         });
         pinged.extend(fastrand::choose_multiple(running.map(|(key, _)| key.clone()), PINGED_MEMBERS_MAX));
         let outcomes = join_all(pinged.into_iter().map(|member| pool.ping(member))).await;
-        !outcomes.is_empty() && !outcomes.iter().any(|outcome| outcome.responds())
+        let is_reached =
+            |outcome: &PingOutcome| outcome.responds() || is_only_voter && *outcome == PingOutcome::Refused;
+        !outcomes.is_empty() && !outcomes.iter().any(is_reached)
     }
 
     fn follow_silence_of_leader(&self) {

@@ -22,7 +22,7 @@ scenarios![
     killed_agent_stays_until_it_has_failed,
     packet_loss_removes_no_host,
     mass_failure_leaves_stale_responses_but_keeps_the_locks: 0..2,
-    crash_of_most_agents_leaves_their_programs_in_responses,
+    crash_of_most_agents_leaves_their_programs_in_responses: 0..2,
     all_readers_name_the_blocked_port_of_gossip,
 ];
 
@@ -182,13 +182,14 @@ fn mass_failure_leaves_stale_responses_but_keeps_the_locks() {
     });
 }
 
-/// The hosts refuse connections, so they are not silent.
+/// The hosts refuse connections, so they are not silent. With odd seeds, only one server remains.
 fn crash_of_most_agents_leaves_their_programs_in_responses() {
-    World::run(&[(3, 11)], ALL_ADDRESSES, |world| {
-        world.wait_for_web(&[3], "dc1", &world.all());
-        (4..14).for_each(|at| world.kill(at));
-        for second in 0..60 {
-            assert_eq!(answer(world, 3), (world.all(), false), "after {second} s");
+    let (size, asked) = if seed() % 2 == 1 { ((1, 10), 0) } else { ((3, 11), 3) };
+    World::run(&[size], ALL_ADDRESSES, |world| {
+        world.wait_for_web(&[asked], "dc1", &world.all());
+        (asked + 1..world.hosts.len()).for_each(|at| world.kill(at));
+        for second in 0..90 {
+            assert_eq!(answer(world, asked), (world.all(), false), "after {second} s");
             sleep(1);
         }
     });
