@@ -61,6 +61,14 @@ impl Driver {
                 Ok(Err(StreamError::Io(error))) if error.kind() == io::ErrorKind::ConnectionRefused => {
                     (Err(RequestError::Refused), None)
                 }
+                Ok(Err(StreamError::Io(error)))
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable
+                    ) =>
+                {
+                    (Err(RequestError::Unreachable(StreamError::Io(error).to_string())), None)
+                }
                 Ok(Err(StreamError::Rejected(error))) => {
                     (Err(RequestError::Failed(StreamError::Rejected(error).to_string())), Some(error))
                 }

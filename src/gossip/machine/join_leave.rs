@@ -172,7 +172,7 @@ impl Machine {
             Ok(_) => Err("the member sent an unexpected reply".into()),
             Err(RequestError::Refused) => Err(format!("dial tcp {to}: connect: connection refused")),
             Err(RequestError::TimedOut) => Err(format!("dial tcp {to}: i/o timeout")),
-            Err(RequestError::Failed(text)) => Err(text),
+            Err(RequestError::Unreachable(text) | RequestError::Failed(text)) => Err(text),
         };
         if let Some(id) = caller {
             self.emit(PoolEvent::JoinFinished { id, outcome });

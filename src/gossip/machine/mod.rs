@@ -161,6 +161,8 @@ pub enum RequestError {
     /// The host refused the connection: it is up, but the agent does not run.
     Refused,
     TimedOut,
+    /// A router or this host has reported that there is no way to the host.
+    Unreachable(String),
     Failed(String),
 }
 
@@ -355,6 +357,9 @@ impl Machine {
                 TimerEvent::Foca(timer) => self.on_foca_timer(timer, now),
                 TimerEvent::RepeatPing(number) => self.repeat_ping(number),
                 TimerEvent::ContinueSeries(number) => self.continue_series(number, now),
+                TimerEvent::EndSeries(number) => {
+                    self.on_series_reply(number, Err(RequestError::TimedOut), now)
+                }
                 TimerEvent::ReviewSuspects => self.review_suspects(now),
                 TimerEvent::SendNack(number) => self.send_nack(number),
                 TimerEvent::SuspicionTimeout(key) => self.on_suspicion_timeout(key, now),

@@ -1,6 +1,6 @@
 //! Sends several pings to one member, to find out in less than a second whether its host is silent.
 //!
-//! A series ends with the first response. It finds silence only if a ping over TCP times out, too. A refused connection and
+//! A series ends with the first response. It finds silence only if a ping over TCP times out or finds no route. A refused connection and
 //! blocked UDP are no silence, because the programs on that host still run. Another member must respond meanwhile, or the
 //! fault may be on this host.
 
@@ -91,6 +91,11 @@ impl Machine {
 
     /// Ends a series with the outcome of its ping over TCP.
     pub(super) fn on_series_reply(&mut self, number: u64, reply: Result<Reply, RequestError>, now: Instant) {
+        if let (Err(RequestError::Unreachable(_)), Some(series)) = (&reply, self.ping_series.get(&number)) {
+            // The pings over UDP keep their time, because a firewall may reject only TCP.
+            let remaining = self.series_pause() * (series.role.packets() / 2);
+            return self.timers.schedule(now + remaining, TimerEvent::EndSeries(number));
+        }
         let Some(PingSeries { to, role, has_other_ack, .. }) = self.ping_series.remove(&number) else {
             return;
         };

@@ -18,6 +18,8 @@ pub(super) enum TimerEvent {
     RepeatPing(u8),
     /// Send the next packet of the series of pings with this number, if it got no response.
     ContinueSeries(u64),
+    /// End the series with this number, whose ping over TCP has found no route.
+    EndSeries(u64),
     ReviewSuspects,
     /// Report to the requesting member that the indirect probe with this ID failed.
     SendNack(u64),

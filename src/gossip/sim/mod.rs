@@ -84,6 +84,8 @@ pub struct Network {
     /// Random variation of the latency, as a fraction of it.
     pub jitter: f64,
     pub loss: f64,
+    /// Whether a connection that cannot be made fails at once, as after an ICMP message. Otherwise it times out.
+    pub reports_unreachable: bool,
     /// Whether all traffic from one node to another is blocked.
     pub blocked: Box<dyn Fn(usize, usize) -> bool>,
     /// Whether packets from one node to another are blocked, but not streams.
@@ -147,6 +149,7 @@ impl Sim {
                 latency,
                 jitter,
                 loss: 0.0,
+                reports_unreachable: false,
                 blocked: Box::new(|_, _| false),
                 packets_blocked: Box::new(|_, _| false),
             },

@@ -154,6 +154,10 @@ impl Sim {
                 let Some(&at) = self.by_address.get(&to) else { return };
                 self.nodes[at].messages_to += 1;
                 if !self.nodes[at].host_up || (self.net.blocked)(from, at) || (self.net.blocked)(at, from) {
+                    if self.net.reports_unreachable {
+                        let outcome = Err(RequestError::Unreachable("no route to host".into()));
+                        self.push(now + self.net.latency, Event::Reply { to: from, id, outcome });
+                    }
                     return;
                 }
                 let takes = self.latency() * 2 + self.stream_latency();

@@ -94,6 +94,17 @@ fn dead_host_is_avoided_soon_but_fails_no_sooner() {
 }
 
 #[test]
+fn host_without_a_route_is_silent() {
+    for seed in 0..5 {
+        let mut sim = pool(8, seed);
+        sim.net.reports_unreachable = true;
+        sim.lose_host(HOST);
+        sim.run(Duration::from_millis(2400));
+        assert_eq!(share_avoiding(&sim), 1.0, "seed {seed}");
+    }
+}
+
+#[test]
 fn dead_host_stays_silent_until_the_leader_has_had_time_to_write_its_failure() {
     let mut sim = pool(8, 1);
     sim.lose_host(HOST);
