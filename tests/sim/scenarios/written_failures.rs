@@ -69,7 +69,7 @@ fn host_that_is_set_up_by_hand_loses_a_failed_instance_within_90_seconds() {
 /// With odd seeds, the host that is cut off is ephemeral.
 fn invited_host_loses_failed_and_removed_instances_within_90_seconds() {
     let oak = Site::joined("oak", &[]);
-    let [ash, fir] = ["ash", "fir"].map(|name| Site::joined(name, &[&oak.invite(&[])]));
+    let [ash, mut fir] = ["ash", "fir"].map(|name| Site::joined(name, &[&oak.invite(&[])]));
     let flags: &[&str] = if seed() % 2 == 1 { &["-ephemeral"] } else { &[] };
     let ivy = Site::joined("ivy", &[&oak.invite(flags)]);
     let mut programs = [&oak, &ash].map(start_db);
@@ -77,13 +77,19 @@ fn invited_host_loses_failed_and_removed_instances_within_90_seconds() {
     let send = |path: &str, body: &str| assert_eq!(fir.request(&admin, "PUT", path, body).0, 200);
     send("/v1/agent/service/register", r#"{"Name": "db"}"#);
     ivy.wait_for_name(DB, &[&oak, &ash, &fir]);
-    sleep(20);
+    // A host that has just started would list all its instances.
+    sleep(320);
 
     links().blocked_ports.insert((ivy.address.into(), 8300));
     programs[1].set_running(false);
     send("/v1/agent/service/deregister/db", "");
     sleep(90);
     watch_name(&[&ivy], DB, &[&oak], 20);
+    fir.stop();
+    fir.restart();
+    sleep(3);
+    watch_name(&[&ivy], DB, &[&oak], 20);
+    watch_name(&[&ivy], "web.service.consul.", &[&oak, &ash, &fir, &ivy], 1);
     links().heal();
     watch_name(&[&ivy, &ash], DB, &[&oak], 60);
     assert_eq!(report_tags_at(&oak, &admin), [""; 0]);

@@ -11,7 +11,7 @@ use super::{
 };
 use lictor_catalog::{Catalog, HealthReport, Subscribe, Text, fold};
 use lictor_cluster::{Cluster, now};
-use lictor_gossip::Pool;
+use lictor_gossip::{Members, Pool};
 use lictor_io::{atomic_file, clock::next_round, health_timers::EVIDENCE_INTERVAL, task::spawn_blocking};
 use lictor_local::Registrations;
 
@@ -47,7 +47,8 @@ pub async fn run(
     }
     let mut sender = Sender::new(node_id, former);
     sender.may_count_as_down = registrations.has_booted();
-    let mut written = WrittenFailures::new(node_id, fastrand::f64());
+    let mut written = WrittenFailures::new(node_id, fastrand::f64(), now());
+    let mut demand = Demand::default();
     let mut identity = OwnIdentity::default();
     let report = async {
         let (mut tag, mut seen_changes, mut was_cut_off) = (Tag::default(), None, false);
@@ -86,7 +87,10 @@ pub async fn run(
             }
             // The list stays as it is during an outage, which must not change the tags of all hosts.
             if !cannot_write && tag.text.is_none() && !written.is_idle() {
-                list_written_failures(&mut written, &cluster, &registrations, &pool).await;
+                demand.follow(&cluster);
+                if written.update(demand.is_wanted, demand.members.len(), now()) {
+                    list_written_failures(&written, &cluster, &registrations, &pool).await;
+                }
             }
             (seen_changes, was_cut_off) = (changes, is_cut_off);
             next_round(EVIDENCE_INTERVAL).await;
@@ -120,23 +124,35 @@ impl OwnIdentity {
     }
 }
 
-/// Updates the tag for the members that are cut off from the servers, if that is due.
+/// Whether another member is cut off from the servers, and needs the list of written failures.
+#[derive(Default)]
+struct Demand {
+    members: Members,
+    is_wanted: bool,
+}
+
+impl Demand {
+    fn follow(&mut self, cluster: &Cluster) {
+        let members = cluster.members().borrow().clone();
+        if !members.ptr_eq(&self.members) {
+            let own_name = fold(&cluster.identity().node_name);
+            self.is_wanted =
+                members.iter().any(|(name, member)| member.announces_cut_off() && **name != *own_name);
+            self.members = members;
+        }
+    }
+}
+
+/// Updates the tag for the members that are cut off from the servers.
 async fn list_written_failures(
-    written: &mut WrittenFailures,
+    written: &WrittenFailures,
     cluster: &Cluster,
     registrations: &Registrations,
     pool: &Pool,
 ) {
-    let members = cluster.members().borrow().clone();
-    let own_name = fold(&cluster.identity().node_name);
-    let is_wanted = members.iter().any(|(name, member)| member.announces_cut_off() && **name != *own_name);
-    if !written.update(is_wanted, members.len(), now()) {
-        return;
-    }
-
     let mut list = written.sent().cloned();
     let catalog = stored_catalog(cluster);
-    if let Some((list, stored)) = list.as_mut().zip(catalog.node(&own_name)) {
+    if let Some((list, stored)) = list.as_mut().zip(catalog.node(&fold(&cluster.identity().node_name))) {
         let own = registrations.health(Some(stored));
         let causes = causes::find((&catalog, stored), &own, || registrations.checks());
         let failing = Vec::from_iter(causes.iter().filter(|(id, _)| list.health(id).is_some()));

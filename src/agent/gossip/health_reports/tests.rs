@@ -294,6 +294,13 @@ fn only_a_signed_report_from_after_a_failure_overrides_it() {
     }
 }
 
+/// Returns the state of an agent whose start no member can have missed.
+fn long_running(turn: f64, now: Instant) -> WrittenFailures {
+    let mut written = WrittenFailures::new(NODE, turn, now - Duration::from_secs(600));
+    written.update(false, 1, now);
+    written
+}
+
 /// A step has the time in seconds, whether a member is cut off, the own instances, and the expected list. The pool has 100
 /// members, and this agent has the last turn.
 #[test]
@@ -304,14 +311,24 @@ fn agent_lists_its_written_failures_only_for_a_member_that_is_cut_off() {
         ("new failure", "0 no pc; 50 yes pc; 51 yes pc -c"),
         ("old failure", "0 no pc; 300 yes pc; 305 yes pc; 306 yes pc -c"),
         ("next failure", "0 yes pc; 1 yes pc -c; 2 yes cc -c; 6 yes cc -c; 7 yes cc cc"),
-        ("recovery", "0 yes c; 1 yes c c; 20 yes p c; 25 yes p c; 26 yes p"),
+        ("recovery", "0 yes c; 1 yes c c; 2 yes p c; 3 yes p; 4 yes c; 8 yes c; 9 yes c c"),
+        (
+            "recent start",
+            "0 no pc; 60 yes pc; 61 yes pc -cccc; 900 yes pc -cccc; 901 yes pcp -cccc; 902 yes pcp -c-cc",
+        ),
+        ("old start", "0 no p; 300 no p; 301 yes p; 900 yes p"),
         ("check without a result", "0 yes c?; 1 yes c? c; 20 yes ?? c; 90 yes ?? c"),
         ("removal", "0 no pp; 1 no p; 60 yes p; 61 yes p -c; 900 yes p -c; 990 yes p -c"),
         ("old removal", "0 no pp; 1 no p; 301 no p; 302 yes p; 900 yes p"),
         ("end", "0 yes c; 1 yes c c; 20 no c c; 26 no c"),
     ];
     for (title, steps) in cases {
-        let (mut written, start) = (WrittenFailures::new(NODE, 1.0), Instant::now());
+        let start = Instant::now();
+        let mut written = if title.ends_with("start") {
+            WrittenFailures::new(NODE, 1.0, start)
+        } else {
+            long_running(1.0, start)
+        };
         for step in steps.split("; ") {
             let words: Vec<&str> = step.split(' ').collect();
             let now = start + Duration::from_secs(words[0].parse().unwrap());
@@ -325,7 +342,8 @@ fn agent_lists_its_written_failures_only_for_a_member_that_is_cut_off() {
 #[test]
 fn long_list_has_the_latest_failures_or_the_other_instances() {
     for (healthy, lists_first) in [(24, true), (25, false)] {
-        let (mut written, start) = (WrittenFailures::new(NODE, 0.0), Instant::now());
+        let start = Instant::now();
+        let mut written = long_running(0.0, start);
         let mut own =
             BTreeMap::from_iter((0..healthy + 40).map(|id| (Key::from(id.to_string()), Health::Passing)));
         for id in 0..40 {
@@ -351,7 +369,7 @@ fn hosts_of_a_large_pool_spread_their_lists() {
         let mut sent_in_second = [0; 400];
         let mut latest_new = 0;
         for host in 0..members {
-            let mut written = WrittenFailures::new(NODE, host as f64 / members as f64);
+            let mut written = long_running(host as f64 / members as f64, start);
             let has_new_failure = host % 100 == 99;
             written.track(&healths(if has_new_failure { "cp" } else { "cc" }), start);
             let mut first = None;
@@ -381,7 +399,7 @@ fn lists_reach_the_agent_that_is_cut_off() {
         let start = sim.now;
         let is_new = |host: usize| host % 100 == 9;
         let with_failure = |host: usize| {
-            let mut written = WrittenFailures::new(NODE, fastrand::Rng::with_seed(host as u64).f64());
+            let mut written = long_running(fastrand::Rng::with_seed(host as u64).f64(), start);
             written.track(&healths("c"), if is_new(host) { start } else { start - Duration::from_secs(600) });
             (host, written)
         };

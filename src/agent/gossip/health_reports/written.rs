@@ -20,6 +20,8 @@ pub struct WrittenFailures {
     node_id: Uuid,
     /// The instances of this agent and the removed ones, each with the time of its failure or removal.
     instances: BTreeMap<Key, Tracked>,
+    /// When this agent has started. It does not know the removals before that. `None` once no member can have missed them.
+    started_at: Option<Instant>,
     /// The list that the tag has.
     sent: Option<HealthReport>,
     sent_at: Option<Instant>,
@@ -37,20 +39,20 @@ struct Tracked {
 
 /// Maximum number of listed instances, so that other tags have space. Beyond it, the latest failures come first.
 pub const LISTED_MAX: usize = 24;
-/// Longest delay of a new failure, for each member.
+/// Longest delay of a new failure or a recovery, for each member.
 const URGENT_DELAY_PER_MEMBER: Duration = Duration::from_millis(10);
-/// Longest delay of any other change, and shortest time between two lists, for each member. So all hosts together change
-/// at most 17 tags a second for long.
+/// Longest delay of any other change, and shortest time before a list without a recovery, for each member.
 const DELAY_PER_MEMBER: Duration = Duration::from_millis(60);
 /// Time for which a failure counts as new, and a removal is remembered. Even among 5,000 members, an agent that has missed it
 /// announces its fault sooner.
 const NEW_FOR: Duration = Duration::from_secs(300);
 
 impl WrittenFailures {
-    pub fn new(node_id: Uuid, turn: f64) -> WrittenFailures {
+    pub fn new(node_id: Uuid, turn: f64, now: Instant) -> WrittenFailures {
         WrittenFailures {
             node_id,
             instances: BTreeMap::new(),
+            started_at: Some(now),
             sent: None,
             sent_at: None,
             differs_since: None,
@@ -83,30 +85,36 @@ impl WrittenFailures {
 
     /// Returns whether there is nothing to list and nothing to withdraw.
     pub fn is_idle(&self) -> bool {
-        self.sent.is_none() && self.instances.values().all(|tracked| tracked.failed_at.is_none())
+        self.sent.is_none()
+            && self.started_at.is_none()
+            && self.instances.values().all(|tracked| tracked.failed_at.is_none())
     }
 
     /// Returns whether the tag must be set to [`WrittenFailures::sent`] now. `is_wanted` says whether a member is cut off.
     pub fn update(&mut self, is_wanted: bool, members: usize, now: Instant) -> bool {
-        let is_new = |tracked: &Tracked| tracked.failed_at.is_some_and(|at| now < at + NEW_FOR);
-        self.instances.retain(|_, tracked| is_wanted || !tracked.is_removed || is_new(tracked));
+        if !is_wanted {
+            let is_new = |at: Instant| now < at + NEW_FOR;
+            self.instances.retain(|_, tracked| !tracked.is_removed || tracked.failed_at.is_some_and(is_new));
+            self.started_at = self.started_at.filter(|at| is_new(*at));
+        }
         let wanted = if is_wanted { self.list() } else { None };
         if wanted == self.sent {
             self.differs_since = None;
             return false;
         }
-
-        let is_unsent = |id: &Key| self.sent.as_ref().is_none_or(|sent| sent.health(id).is_none());
-        let urgent =
-            self.instances.iter().filter(|(id, tracked)| is_wanted && is_new(tracked) && is_unsent(id));
-        let urgent_since = urgent.filter_map(|(_, tracked)| tracked.failed_at).min();
-        let differs_since = *self.differs_since.get_or_insert(now);
-        let delay = |per_member: Duration| per_member.mul_f64(self.turn * members as f64);
-        let is_due = now >= differs_since + delay(DELAY_PER_MEMBER)
-            || urgent_since
-                .is_some_and(|since| now >= since.max(differs_since) + delay(URGENT_DELAY_PER_MEMBER));
-        let is_too_soon = self.sent_at.is_some_and(|at| now < at + DELAY_PER_MEMBER * members as u32);
-        if !is_due || is_too_soon {
+        let since = *self.differs_since.get_or_insert(now);
+        let [urgent_delay, delay] =
+            [URGENT_DELAY_PER_MEMBER, DELAY_PER_MEMBER].map(|each| each * members as u32);
+        let has_waited = |since: Instant, longest: Duration| now >= since + longest.mul_f64(self.turn);
+        let has_paused = |pause: Duration| self.sent_at.is_none_or(|at| now >= at + pause);
+        let is_due = if is_wanted && self.lists_healthy_instance() {
+            has_paused(urgent_delay) && has_waited(since, urgent_delay)
+        } else {
+            let urgent_since = if is_wanted { self.first_unlisted_failure(now) } else { None };
+            let is_urgent = urgent_since.is_some_and(|at| has_waited(at.max(since), urgent_delay));
+            has_paused(delay) && (is_urgent || has_waited(since, delay))
+        };
+        if !is_due {
             return false;
         }
         self.sent = wanted;
@@ -124,6 +132,25 @@ impl WrittenFailures {
         self.sent.take().is_some()
     }
 
+    fn is_listed(&self, id: &Key) -> bool {
+        self.sent.as_ref().is_some_and(|sent| sent.health(id).is_some())
+    }
+
+    fn lists_healthy_instance(&self) -> bool {
+        self.instances.iter().any(|(id, tracked)| tracked.failed_at.is_none() && self.is_listed(id))
+    }
+
+    /// Returns the time of the earliest new failure that the tag lacks. A start counts as one.
+    fn first_unlisted_failure(&self, now: Instant) -> Option<Instant> {
+        let unlisted = self.instances.iter().filter(|(id, _)| !self.is_listed(id));
+        let start = if self.sent.is_none() { self.started_at } else { None };
+        unlisted
+            .filter_map(|(_, tracked)| tracked.failed_at)
+            .chain(start)
+            .filter(|at| now < *at + NEW_FOR)
+            .min()
+    }
+
     /// Returns the failed and removed instances, the latest first.
     fn failed(&self) -> Vec<(&Key, Instant)> {
         let failed = self.instances.iter().filter_map(|(id, tracked)| Some((id, tracked.failed_at?)));
@@ -132,10 +159,11 @@ impl WrittenFailures {
         failed
     }
 
-    /// Returns the list of the failed instances. If they are too many, it may list the others instead.
+    /// Returns the list of the failed instances. If they are too many, or some may be unknown, it lists the others instead.
     fn list(&self) -> Option<HealthReport> {
         let failed = self.failed();
-        if failed.len() > LISTED_MAX && self.instances.len() - failed.len() <= LISTED_MAX {
+        let needs_others = failed.len() > LISTED_MAX || self.started_at.is_some();
+        if needs_others && self.instances.len() - failed.len() <= LISTED_MAX {
             let others = self.instances.iter().filter(|(_, tracked)| tracked.failed_at.is_none());
             return Some(HealthReport::new(
                 self.node_id,
