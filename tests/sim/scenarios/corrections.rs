@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::{
-    simulator::disk::Syncs,
+    simulator::{disk::Syncs, seed},
     support::{
         run,
         system::{Instant, thread},
@@ -15,7 +15,7 @@ use crate::{
 
 scenarios![
     host_that_died_in_an_outage_stays_out_when_the_servers_return: 0..3,
-    host_that_the_leader_keeps_is_out_until_gossip_finds_it,
+    host_that_the_leader_keeps_is_out_until_gossip_finds_it: 0..2,
     server_keeps_its_own_instance_when_it_finds_a_leader: 0..4,
     failure_on_a_host_without_port_8300_reaches_the_others,
     failure_reaches_the_others_if_its_host_hears_the_leader_but_cannot_write,
@@ -104,22 +104,38 @@ fn host_that_died_in_an_outage_stays_out_when_the_servers_return() {
     });
 }
 
-/// The leader doubts the failures, because it reaches no client agent.
+/// The leader doubts the failures, because it reaches no client agent. With odd seeds, their hosts are silent, so the
+/// catalog is stale. Otherwise they refuse connections.
 fn host_that_the_leader_keeps_is_out_until_gossip_finds_it() {
     World::run(&[(3, 2)], "lictor { mass_failure_guard { members_min = 2 } }", |world| {
         let (clients, all) = (&[3, 4], &world.all());
         thread::park_timeout(Duration::from_secs(10));
         world.kill(1);
         world.kill(2);
-        world.cut_off(clients);
+        let are_silent = seed() % 2 == 1;
+        if are_silent {
+            world.cut_off(clients)
+        } else {
+            clients.iter().for_each(|client| world.kill(*client))
+        }
         clients.iter().for_each(|client| wait_until_left_out(world, &[0], *client));
         world.start(1);
         world.start(2);
         stays_out(world, &[0], clients[0], 40);
         assert!(is_passing(world, 0, clients[0]));
-        wait_for_status(world, 0, Some("leaves out hosts that have failed according to its gossip"));
+        assert_eq!(world.api(0).resolve(WEB).unwrap().is_stale, are_silent);
+        let problem = if are_silent {
+            "the leader doubts"
+        } else {
+            "leaves out hosts that have failed according to its gossip"
+        };
+        wait_for_status(world, 0, Some(problem));
 
-        world.network.heal();
+        if are_silent {
+            world.network.heal()
+        } else {
+            clients.iter().for_each(|client| world.start(*client))
+        }
         world.wait_for_web(all, "dc1", all);
         wait_for_status(world, 0, None);
     });
@@ -294,9 +310,13 @@ fn write_whose_repetition_finds_no_leader_is_corrected() {
 }
 
 fn wait_for_late_failure_and_correction(world: &mut World, at: usize) {
-    world.deadline = Duration::from_secs(8);
     for (what, expected) in [("the late failure", false), ("its correction", true)] {
-        world.wait(what, |world| (is_passing(world, at, at) == expected).then_some(()).ok_or(String::new()));
+        let start = Instant::now();
+        // The correction can follow within the pause of `World::wait`.
+        while is_passing(world, at, at) != expected {
+            assert!(start.elapsed() < Duration::from_secs(8), "timeout while waiting for {what}");
+            thread::park_timeout(Duration::from_millis(1));
+        }
     }
 }
 
