@@ -123,7 +123,10 @@ fn host_that_the_leader_keeps_is_out_until_gossip_finds_it() {
         world.start(2);
         stays_out(world, &[0], clients[0], 40);
         assert!(is_passing(world, 0, clients[0]));
-        assert_eq!(world.api(0).resolve(WEB).unwrap().is_stale, are_silent);
+        assert_eq!(
+            world.api(0).get("/v1/agent/overview").unwrap()["Catalogs"]["dc1"]["Current"],
+            !are_silent
+        );
         let problem = if are_silent {
             "the leader doubts"
         } else {
