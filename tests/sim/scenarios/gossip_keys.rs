@@ -127,6 +127,8 @@ fn server_that_loses_large_packets_gets_the_new_key() {
     sleep(15);
     let former = yew.keys("local");
     links().narrow.insert(yew.address.into());
+    // This entry stops the replication to that server, so it must fetch the key.
+    oak.administer("/v1/kv/large", &Vec::from_iter((0..2000).map(|_| fastrand::u32(..))).into());
     oak.run(&["remove", "any"]).success();
     wait_for_same_keys(&oak, &all);
     assert_ne!(yew.keys("local"), former);
