@@ -1,4 +1,5 @@
-//! Pings the same member every second, because random probes can miss a dead host for several seconds.
+//! Pings the same member every second, because random probes can miss a dead host for several seconds. A `probe_interval`
+//! of more than a second also applies to these pings.
 //!
 //! The neighbour is the living member with the next key. Keys are hashes of names, so no rack watches only itself.
 
@@ -17,6 +18,8 @@ pub(super) struct Neighbour {
     id: Option<Id>,
     /// Whether it has responded since the last ping.
     has_responded: bool,
+    /// Seconds in which no ping is sent, because the operator has raised `probe_interval`.
+    pause_secs: u64,
 }
 
 impl Neighbour {
@@ -26,13 +29,21 @@ impl Neighbour {
 }
 
 impl Machine {
-    /// Pings the neighbour. A vote can only follow if it has responded last time, so a lasting fault causes only one.
+    /// Pings the neighbour. Call it every second.
+    ///
+    /// A vote can only follow if it has responded last time, so a lasting fault causes only one.
     pub(super) fn ping_neighbour(&mut self, now: Instant) {
         if self.settings.kind != Kind::Lan || self.local.stage != Stage::Running {
             return;
         }
+        if self.neighbour.pause_secs > 0 {
+            self.neighbour.pause_secs -= 1;
+            return;
+        }
+
         let id = self.table.next_alive(self.me().key);
-        let last = std::mem::replace(&mut self.neighbour, Neighbour { id, has_responded: false });
+        let pause_secs = self.settings.timing.probe_interval.as_secs().saturating_sub(1);
+        let last = std::mem::replace(&mut self.neighbour, Neighbour { id, has_responded: false, pause_secs });
         let Some(id) = id else { return };
         if last.id == Some(id) && last.has_responded {
             self.start_series(id, Role::Neighbour, now);
