@@ -324,9 +324,11 @@ impl Machine {
             let packet = Packet::new(&peer, Body::Digest { from: me, digest: self.table.digest() });
             self.send(&peer, &packet);
         }
-        // The interval doubles until new information arrives.
+        // The interval grows until new information arrives. In a large pool it grows more slowly, because a member that has
+        // just compared its table ignores the digest.
         let every = self.comparison_interval;
-        self.comparison_interval = (every * 2).min(self.settings.timing.sync_interval);
+        let growth = if self.table.len() > PARTIAL_ROWS { every / 4 } else { every };
+        self.comparison_interval = (every + growth).min(self.settings.timing.sync_interval);
         self.local.next_comparison = now + every;
         self.timers.schedule(now + every, super::TimerEvent::SendDigest);
     }
