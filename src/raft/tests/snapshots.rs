@@ -188,12 +188,15 @@ fn snapshot_names(folder: &TempDir) -> Vec<std::ffi::OsString> {
     fs::read_dir(folder.path().join("snapshots")).unwrap().map(|entry| entry.unwrap().file_name()).collect()
 }
 
-/// Copies all files of a server, while it is running.
+/// Copies all files of a server, while it is running. Each file of the log is copied before those that it refers to, because
+/// no crash leaves it newer than them.
 fn copy(from: &TempDir) -> TempDir {
     let to = TempDir::new().unwrap();
     fs::create_dir(to.path().join("snapshots")).unwrap();
     for folder in ["", "snapshots"] {
-        for entry in fs::read_dir(from.path().join(folder)).unwrap().map(|entry| entry.unwrap()) {
+        let mut entries = Vec::from_iter(fs::read_dir(from.path().join(folder)).unwrap().map(Result::unwrap));
+        entries.sort_by_key(|entry| (entry.file_name() != "log.note", entry.file_name() != "log.wal"));
+        for entry in entries {
             if entry.file_type().unwrap().is_file() {
                 fs::copy(entry.path(), to.path().join(folder).join(entry.file_name())).unwrap();
             }
