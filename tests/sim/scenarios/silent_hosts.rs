@@ -69,7 +69,7 @@ fn dead_host_leaves_dns_and_grpc_within_about_two_seconds() {
         let (before, after) = (endpoints(&world.all()), endpoints(&living));
         let mut client = GrpcClient::follow(world.api(3).0, &[WEB]);
         client.wait_for(WEB, &before);
-        thread::park_timeout(Duration::from_millis(3000 + seed() * 270));
+        thread::park_timeout(Duration::from_millis(3000 + seed() % 16 * 270));
 
         world.switch_off(&[5]);
         let time = client.wait_for(WEB, &after);
