@@ -44,6 +44,11 @@ impl BroadcastQueue {
         self.queue.len()
     }
 
+    /// Returns the space that the next item needs in a packet.
+    pub fn next_bytes(&self) -> usize {
+        self.queue.first_key_value().map_or(0, |(_, (_, bytes))| bytes.len() + 2)
+    }
+
     /// Removes the records of all members but one.
     pub fn remove_records_except(&mut self, member: u64) {
         let stays = |topic: &Topic| !matches!(topic, Topic::Record(key) if *key != member);

@@ -259,7 +259,7 @@ pub enum TooLarge {
 pub struct UnknownMember(pub String);
 
 /// Maximum size of foca's part of a packet, in bytes. The rest is for the packet's header.
-const SWIM_MAX: usize = 1300;
+const SWIM_MAX: usize = crate::wire::PACKET_FILL_MAX - 52;
 
 impl Machine {
     pub fn new(mut settings: Settings, seed: u64, now: Instant) -> Result<Machine, TooLarge> {

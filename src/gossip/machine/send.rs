@@ -11,7 +11,7 @@ use crate::{
     identity::Id,
     recent_events::hash,
     wire::{
-        PACKET_MAX,
+        PACKET_FILL_MAX,
         item::Item,
         packet::{Body, Packet, wrap},
         swim::Swim,
@@ -44,7 +44,7 @@ impl Machine {
             packet.suspect = self.suspected_incarnation(&to);
         }
         let transmissions = self.settings.timing.transmissions(self.configured_size);
-        let bytes_left = PACKET_MAX.saturating_sub(swim.len() + HEADER_BYTES_MAX);
+        let bytes_left = PACKET_FILL_MAX.saturating_sub(swim.len() + HEADER_BYTES_MAX);
         let (broadcasts, has_more) = self.broadcasts.take(bytes_left, transmissions);
         packet.broadcasts = broadcasts;
         let bytes = wrap(&packet, swim);
@@ -63,7 +63,8 @@ impl Machine {
     }
 
     fn send_broadcasts(&mut self, to: &Id, transmissions: u8) {
-        let (broadcasts, _) = self.broadcasts.take(PACKET_MAX - HEADER_BYTES_MAX - 32, transmissions);
+        let bytes_left = self.broadcasts.next_bytes().max(PACKET_FILL_MAX - HEADER_BYTES_MAX - 32);
+        let (broadcasts, _) = self.broadcasts.take(bytes_left, transmissions);
         if !broadcasts.is_empty() {
             let packet = Packet { broadcasts, ..Packet::new(to, Body::Broadcasts { from: self.me() }) };
             self.send(to, &packet);

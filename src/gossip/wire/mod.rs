@@ -15,6 +15,9 @@ pub(crate) const VERSION: u8 = 1;
 /// Maximum size of a packet before encryption. This leaves 48 bytes for encryption if the packet may have
 /// 1,400 bytes.
 pub(crate) const PACKET_MAX: usize = 1352;
+/// Size up to which a packet is filled before encryption. With encryption, UDP and IPv6 it then fits an MTU of 1,280, as in many
+/// tunnels. Only a single larger item exceeds it.
+pub(crate) const PACKET_FILL_MAX: usize = 1184;
 
 /// Error returned if a message cannot be decoded. The message is counted and dropped.
 #[derive(Debug, PartialEq, Eq)]
