@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use lictor_io::net::{InterfaceKind, OwnAddress};
+use lictor_io::net::{InterfaceKind, OwnAddress, is_private};
 
 /// The address that an agent uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,7 +56,7 @@ impl Choice {
         };
         let home = Vec::from_iter(own.iter().filter(is_home).map(|address| address.ip));
         let returned = self.former.iter().find(|ip| home.contains(ip));
-        let mut others = [&self.ip].into_iter().chain(&home);
+        let mut others = [&self.ip].into_iter().chain(&home).filter(|ip| self.may_move_to(**ip));
         let Some(&ip) = returned.or_else(|| others.find(|ip| home.contains(ip) && !self.beside.contains(ip)))
         else {
             return own.iter().any(|address| address.ip == self.ip).then(|| self.clone());
@@ -71,7 +71,12 @@ impl Choice {
     pub fn substitute(&self, network: &Network, lost_for: Duration) -> Option<Choice> {
         let ip = network.choose()?.ip;
         let wait = if self.beside.contains(&ip) { SECOND_ADDRESS_WAIT } else { INTERFACE_WAIT };
-        (lost_for >= wait).then(|| self.moved_to(ip))
+        (lost_for >= wait && self.may_move_to(ip)).then(|| self.moved_to(ip))
+    }
+
+    /// Returns whether the agent may take an address by itself. A public one would expose its ports, and its services.
+    fn may_move_to(&self, ip: IpAddr) -> bool {
+        is_private(ip) || !is_private(self.ip)
     }
 
     fn moved_to(&self, ip: IpAddr) -> Choice {
@@ -90,7 +95,7 @@ impl Network {
         if let Some(sources) = &self.to_servers {
             return sources.iter().find_map(|source| self.stable(*source));
         }
-        let is_private = |ip: IpAddr| matches!(ip, IpAddr::V4(ip) if ip.is_private());
+        let is_private = |ip: IpAddr| ip.is_ipv4() && is_private(ip);
         let routed = self.to_internet.iter().find_map(|source| self.stable(*source));
         let kind = |address: &OwnAddress| self.kinds.get(&address.interface).copied().unwrap_or_default();
         let external = self.own.iter().filter(|address| kind(address) != InterfaceKind::LocalBridge);

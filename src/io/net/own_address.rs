@@ -49,7 +49,7 @@ impl InterfaceKind {
     }
 }
 
-/// The address that lictor gives to a link that only needs to have one (RFC 7600). No other host can reach it.
+/// The address that lictor uses where a link or a route only needs to have one (RFC 7600). No other host can reach it.
 pub const DUMMY_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 
 /// The flags of an IPv6 address that is temporary, is a duplicate, or is still being checked for that.
@@ -77,6 +77,14 @@ pub fn own_addresses() -> Vec<OwnAddress> {
         Some(OwnAddress { interface: entry.interface_name.split(':').next()?.into(), ip })
     });
     addresses.collect()
+}
+
+/// Returns whether an address is reserved for private networks (RFC 1918, RFC 4193), or is a shared one (RFC 6598), as in Tailscale.
+pub fn is_private(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_private() || matches!(ip.octets(), [100, 64..128, ..]),
+        IpAddr::V6(ip) => ip.is_unique_local(),
+    }
 }
 
 /// Returns whether a socket can be bound to an address. That includes all loopback addresses.

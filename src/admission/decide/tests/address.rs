@@ -26,6 +26,10 @@ fn first_address_is_the_one_that_reaches_the_others() {
     for (addresses, to_servers, to_internet, expected) in [
         ("eth0=8.8.4.4 flannel.1=10.244.0.0", None, "8.8.4.4", ""),
         ("eth0=8.8.4.4 flannel.1=10.244.0.0", None, "", ""),
+        ("eth0=8.8.4.4 tailscale0=100.64.0.1", None, "8.8.4.4", ""),
+        ("eth0=8.8.4.4 tailscale0=100.127.255.1", None, "8.8.4.4", ""),
+        ("eth0=8.8.4.4 tun0=100.128.0.1", None, "8.8.4.4", "eth0=8.8.4.4"),
+        ("eth0=100.64.0.1 wg0=10.0.0.1", None, "100.64.0.1", "eth0=100.64.0.1"),
         ("eth0=8.8.4.4 eth1=10.0.0.1 flannel.1=10.244.0.0", None, "8.8.4.4", "eth1=10.0.0.1"),
         ("eth0=10.0.0.1 flannel.1=10.244.0.0", None, "", "eth0=10.0.0.1"),
         ("host0=10.0.0.1 host0=fd00::1", None, "", "host0=10.0.0.1"),
@@ -62,6 +66,26 @@ fn address_changes_only_if_it_has_gone_or_its_own_interface_is_back() {
         ("ens3=10.0.0.1 eth0=10.2.0.1", "eth0=10.2.0.1"),
     ] {
         assert_eq!(shown(choice.renewed(&own(addresses))), expected, "{addresses}");
+    }
+}
+
+#[test]
+fn private_address_is_never_replaced_by_a_public_one() {
+    for (lost, addresses, expected) in [
+        ("wg0=10.0.0.1", "eth0=8.8.4.4", ""),
+        ("tailscale0=100.64.0.1", "eth0=8.8.4.4", ""),
+        ("eth0=10.0.0.1", "eth0=8.8.4.4", ""),
+        ("eth0=fd00::1", "eth0=2600::1", ""),
+        ("wg0=10.0.0.1", "eth0=10.1.0.1", "wg0=10.1.0.1"),
+        ("eth0=8.8.4.4", "eth0=8.8.8.8", "eth0=8.8.8.8"),
+        ("eth0=8.8.4.4", "eth1=10.1.0.1", "eth0=10.1.0.1"),
+    ] {
+        let former = own(lost).remove(0);
+        let choice = Choice::new(former.ip, &former.interface);
+        let own = own(addresses);
+        let network = Network { to_servers: Some(vec![own[0].ip]), own, ..Network::default() };
+        let next = choice.renewed(&network.own).or_else(|| choice.substitute(&network, Duration::MAX));
+        assert_eq!(shown(next), expected, "{lost}, then {addresses}");
     }
 }
 
