@@ -86,6 +86,11 @@ impl Outages {
         Some(Outage { since: contact.since, cause: contact.error.clone()? })
     }
 
+    /// Returns whether the last probe has failed, even if that is not an outage yet.
+    pub fn has_failed(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|contact| contact.error.is_some())
+    }
+
     /// Returns whether an outage has ended less than [`CATCH_UP_TIME`] ago.
     pub fn has_just_returned(&self, name: &str, now: Instant) -> bool {
         let returned = self.0.get(name).and_then(|contact| contact.returned);

@@ -78,8 +78,9 @@ async fn update_contact(datacenters: &Datacenters, name: &Text, is_primary: bool
     let mut result = Err(ProbeError::NoServers);
     if let Ok(datacenter) = datacenters.find(name) {
         let has_failed = datacenter.has_failed_request();
-        // The role can leave a lost datacenter before gossip notices the loss.
-        let is_in_doubt = has_failed || !datacenter.is_alive() || datacenters.outage(name).is_some();
+        // Only a probe ends the doubt. Gossip may not have noticed a loss yet, and it keeps reviving a server behind NAT.
+        let has_failed_probe = lock(&datacenters.outages).has_failed(name);
+        let is_in_doubt = has_failed || !datacenter.is_alive() || has_failed_probe;
         result = if is_primary || is_in_doubt { probe(&datacenter).await } else { Ok(()) };
         let responds = matches!(result, Ok(()) | Err(ProbeError::NoLeader));
         datacenters.set_responding(&datacenter, responds);
