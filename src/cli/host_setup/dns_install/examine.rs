@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use super::{
     detect::detect,
     files::Files,
+    link::LISTED_ADDRESS,
     plan,
     render::{Forwarding, Resolver},
     system::{Host, output},
@@ -72,8 +73,12 @@ pub fn is_own_stub(resolver: Resolver) -> bool {
                 output(&["systemd-analyze", "cat-config", "systemd/resolved.conf"]).unwrap_or_default();
             !settings.lines().any(|line| line.trim_start().starts_with("DNSStubListenerExtra"))
         }
-        Resolver::Dnsmasq => listeners
-            .all(|addr| addr.ip().is_loopback() || addr.ip() == LINK_ADDRESS || addr.ip() == DUMMY_ADDRESS),
+        Resolver::Dnsmasq => listeners.all(|addr| {
+            addr.ip().is_loopback()
+                || addr.ip() == LINK_ADDRESS
+                || addr.ip() == LISTED_ADDRESS
+                || addr.ip() == DUMMY_ADDRESS
+        }),
         Resolver::Unbound | Resolver::Bind | Resolver::ResolvConf(_) => false,
     }
 }

@@ -1,6 +1,8 @@
 //! The network link `lictor`. systemd-resolved sends only the domains of a link to its server, and containers reach the
 //! agent at its address. A unit of its own creates it, so the agent needs no privilege for that.
 
+use std::net::Ipv4Addr;
+
 use super::snippet::{Forwarding, Location, Snippet};
 use lictor_dns::LINK_ADDRESS;
 use lictor_io::net::DUMMY_ADDRESS;
@@ -10,23 +12,32 @@ pub const UNIT: &str = "lictor-link.service";
 pub const UNIT_PATTERN: &str = "lictor-link.*";
 pub const UNIT_PATH: &str = "/etc/systemd/system/lictor-link.service";
 pub const RESOLVED_PATH: &str = "/etc/systemd/system/lictor-link.service.d/resolved.conf";
+/// The address that makes systemd-resolved use the link.
+pub const LISTED_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 86, 54);
 
 /// Returns the files that create the link at each boot.
 ///
-/// systemd-resolved and nss-myhostname answer the host's own name with the addresses of all links, and glibc puts a
-/// link-local one first. They leave out deprecated addresses, and list those with the scope `site` after global ones.
+/// Programs such as Hazelcast choose their address from those of all links, and skip only link-local ones.
+/// systemd-resolved and nss-myhostname answer the host's own name with the addresses that are not deprecated. Resolvers
+/// sort a link-local one first, unless the source of its route has another scope (RFC 6724, section 6, rule 2).
 pub fn unit(is_for_resolved: bool) -> Vec<Snippet> {
     // systemd-resolved ignores a link whose addresses are all deprecated or have the scope `link`.
-    let listed = format!("ip address replace {DUMMY_ADDRESS}/32 scope site dev lictor");
+    // In 0.4.0, the link had the dummy address itself, which a reload removes.
+    let listed = format!(
+        "ip address replace {LISTED_ADDRESS}/32 scope site dev lictor
+ip route replace table local local {DUMMY_ADDRESS} dev lo
+sh -c 'ip address delete {DUMMY_ADDRESS}/32 dev lictor 2>/dev/null || true'
+ip route replace table local local {LISTED_ADDRESS} dev lictor src {DUMMY_ADDRESS}"
+    );
     let listed = if is_for_resolved { &listed } else { "" };
     let commands = at_start_and_reload(&format!(
         "sh -c 'ip link show lictor >/dev/null 2>&1 || ip link add lictor type veth peer name lictor-peer'
 -ip link set lictor addrgenmode none
 -ip link set lictor-peer addrgenmode none
-{listed}
 ip address replace {LINK_ADDRESS}/32 scope link preferred_lft 0 dev lictor
 ip link set lictor-peer up
-ip link set lictor up"
+ip link set lictor up
+{listed}"
     ));
     let unit = format!(
         "[Unit]
@@ -38,6 +49,7 @@ Type=oneshot
 RemainAfterExit=yes
 # A veth pair has a carrier, and NetworkManager leaves it alone. No packet passes it.
 {commands}ExecStopPost=-ip link delete lictor
+ExecStopPost=-ip route flush table local exact {DUMMY_ADDRESS}/32 dev lo
 "
     );
     let unmanaged = "[Match]\nName=lictor lictor-peer\n\n[Link]\nUnmanaged=yes\n";
