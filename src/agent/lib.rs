@@ -194,6 +194,9 @@ impl Agent {
         }
         local.set_sidecar_ports(settings.sidecar_ports.clone());
         local.reload(take(&mut reloadable.services), take(&mut reloadable.checks));
+        if settings.lacks_address {
+            local.withdraw_all();
+        }
         let (registrations, storage_files) = Registrations::open(
             cluster.clone(),
             local,
@@ -230,6 +233,7 @@ impl Agent {
             token_stored: CancellationToken::new(),
             leave_requested: CancellationToken::new(),
             serves,
+            lacks_address: settings.lacks_address,
             departure: Departure { is_configured: is_permanent, ..Departure::default() },
             data_dir: state_dir.map(Into::into),
             read_config,
@@ -382,8 +386,10 @@ impl Agent {
     pub fn ready(&self) -> impl Future<Output = ()> + use<> {
         let mut ready = self.shared.cluster.ready();
         let serves = self.shared.serves.clone();
+        // The address may come from a unit that waits for this agent.
+        let time_limit = if self.shared.lacks_address { Duration::ZERO } else { READY_TIMEOUT };
         async move {
-            drop(tokio::time::timeout(READY_TIMEOUT, ready.wait_for(|ready| *ready)).await);
+            drop(tokio::time::timeout(time_limit, ready.wait_for(|ready| *ready)).await);
             serves.cancelled().await;
         }
     }

@@ -89,6 +89,8 @@ pub async fn open_cluster(
             log_bytes_max: LOG_BYTES_MAX[usize::from(state_dir.is_none())],
             folder: state_dir.map(|folder| folder.join("raft")),
             free_bytes_min: settings.free_bytes_min,
+            // An only server would lead, and write that all the hosts that it cannot reach have failed.
+            has_elections: !settings.lacks_address,
         },
         mass_failure: settings.mass_failure,
         suspicion: Suspicion { multiplier: timing.suspicion_mult, probe_interval: timing.probe_interval },

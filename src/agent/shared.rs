@@ -73,6 +73,8 @@ pub struct Shared {
     pub leave_requested: CancellationToken,
     /// Cancelled once the agent reads the requests of clients.
     pub serves: CancellationToken,
+    /// Whether the agent has started without its address. It is started again when that arrives.
+    pub lacks_address: bool,
     pub departure: Departure,
     /// Why the servers do not let this agent go on.
     pub objection: watch::Sender<Option<Objection>>,

@@ -12,7 +12,7 @@ use super::{
     dns::{
         datacenters, failed_hosts, failover_replicas, forward, freshness, rights, start, transfers, zones,
     },
-    gossip::{blocked_packets, health_reports, membership, no_leader, overload, shortage, wan},
+    gossip::{blocked_packets, health_reports, membership, no_leader, overload, shortage, unreachable, wan},
     history,
     host::{certificates, interfaces, presence, resolver},
     http::metrics,
@@ -97,13 +97,18 @@ impl Shared {
             spawn_until(tasks, stop, blocked_packets::watch(pool.clone(), cluster.supervisor().clone()));
         }
         let (pool, data_dir) = (membership.pool.clone(), self.data_dir.clone());
-        spawn_until(tasks, stop, health_reports::run(cluster.clone(), registrations.clone(), pool, data_dir));
+        spawn_until(
+            tasks,
+            stop,
+            health_reports::run(cluster.clone(), registrations.clone(), pool, data_dir, self.lacks_address),
+        );
         if cluster.identity().server {
             spawn_until(
                 tasks,
                 stop,
                 no_leader::announce(cluster.clone(), registrations.clone(), membership.pool.clone()),
             );
+            spawn_until(tasks, stop, unreachable::watch(cluster.clone(), membership.pool.clone()));
         }
         let record = history::record(membership.history.clone(), cluster.clone(), registrations.clone());
         spawn_until(tasks, stop, record);
@@ -351,7 +356,12 @@ impl Shared {
         spawn_until(
             tasks,
             stop,
-            start::open_when_ready(self.cluster.clone(), published.clone(), self.serves.clone()),
+            start::open_when_ready(
+                self.cluster.clone(),
+                published.clone(),
+                self.lacks_address,
+                self.serves.clone(),
+            ),
         );
         let supervisor = self.cluster.supervisor();
         let host = self.settings.host_recursors.clone();

@@ -53,6 +53,8 @@ pub struct Settings {
     pub watches_listeners: bool,
     /// Whether the host stays in the catalog during a restart and a reboot, unless the servers know it as ephemeral.
     pub is_permanent: bool,
+    /// Whether the host lacks the address of this agent. The agent then serves only its own host, and its instances stay out of DNS.
+    pub lacks_address: bool,
     pub dns_addrs: Vec<SocketAddr>,
     /// Addresses of DNS over TLS.
     pub dns_tls_addrs: Vec<SocketAddr>,

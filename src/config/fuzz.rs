@@ -61,7 +61,7 @@ fn remove_host_keys(value: &mut Value) {
 fn read_config(members: Vec<Member>) {
     let diagnostics = Diagnostics { ignored_security: vec!["auto_config".into()], ..Diagnostics::default() };
     let mut trees = [members];
-    let expander = Expander::new(|| Ok(template::examples()), false);
+    let expander = Expander::new(|| Ok(template::examples()), &Default::default());
     Definitions::take(&mut trees, &expander, &diagnostics);
     let [mut members] = trees;
     sources::unwrap_blocks(&mut members);

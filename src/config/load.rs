@@ -59,7 +59,7 @@ pub fn load_from(flags: &Flags, texts: Option<FileTexts>) -> Result<Config, Conf
     }
     ignored_keys::check(&diagnostics);
     let all_sources_read = diagnostics.error_count() == 0;
-    let expander = Expander::new(interfaces::read, flags.validate);
+    let expander = Expander::new(interfaces::read, flags);
     let definitions = Definitions::take(&mut trees, &expander, &diagnostics);
     let entries = config_entries::take(&mut trees, &diagnostics);
     trees.retain(|tree| !tree.is_empty());
@@ -129,7 +129,7 @@ pub fn load_from(flags: &Flags, texts: Option<FileTexts>) -> Result<Config, Conf
 /// Returns all errors of all files and services.
 pub fn load_services(flags: &Flags) -> Result<(Vec<ServiceDefinition>, Vec<String>), ConfigErrors> {
     let diagnostics = Diagnostics::default();
-    let expander = Expander::new(interfaces::read, false);
+    let expander = Expander::new(interfaces::read, flags);
     let definitions = Definitions::take(&mut sources::read(flags, &diagnostics), &expander, &diagnostics);
     ConfigErrors::check(diagnostics.errors.into_inner())?;
     let services = definitions.services.into_iter().map(|(service, _)| service).collect();

@@ -66,14 +66,14 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         Some(own) => (Some(own), data_dir),
         None => (data_dir, None),
     };
-    let OwnAddresses { source, bind, advertise } = own_address::read(&mut top, flags);
+    let OwnAddresses { source, bind, bind_wan, advertise } = own_address::read(&mut top, flags);
     // Files can complete each other, so `load` checks the rules and creates the settings.
     let https = tls::read(&mut top).has_automatic_https().then_some(SocketAddr::new(bind, HTTPS_PORT));
     let ports = read_ports(&mut top, grpc::Port::defaults(dev, server), https.map(|it| it.port()));
     let scripts = read_scripts(&mut top);
     // This only validates the recursors. `load` resolves their names.
     recursors::read(&mut top);
-    let (pool, wan_pool) = gossip::read(&mut top, bind, dev);
+    let (pool, wan_pool) = gossip::read(&mut top, bind, bind_wan, dev);
     let serf_wan_port = ports.serf_wan.filter(|_| wan_pool.is_some());
     let mut agent = agent::Settings {
         reloadable: agent::Reloadable {
@@ -102,6 +102,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
             discard_output: top.bool("discard_check_output").unwrap_or(false),
         },
         watches_listeners: true,
+        lacks_address: flags.lacks_address,
         is_permanent: crate::own_address::is_invited(&mut top) && top.peek("leave_on_terminate").is_none(),
         dns_addrs: Vec::new(),
         dns_tls_addrs: Vec::new(),
@@ -127,7 +128,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
             ..connect::read(&mut top)
         },
         mass_failure: MassFailure::default(),
-        rpc: lictor_rpc::Settings { local_address: bind, ..Default::default() },
+        rpc: lictor_rpc::Settings { local_address: bind_wan, ..Default::default() },
         pool,
         wan_pool: wan_pool.unwrap_or_default(),
         tagged_addresses: addresses::read_tagged(&mut top),

@@ -72,6 +72,8 @@ pub struct Local {
     past: Option<Arc<recent::Past>>,
     /// Whether the checks have been compared with the catalog since the start.
     has_seen_catalog: bool,
+    /// Whether the host has announced its shutdown, so that its programs are stopping.
+    is_shutting_down: bool,
 }
 
 /// IDs of services and checks, in lower case. Some may have been removed.

@@ -108,6 +108,8 @@ pub struct Settings {
     pub folder: Option<PathBuf>,
     /// Writes are rejected while the disk has less free space than this.
     pub free_bytes_min: u64,
+    /// Whether this server takes part in elections. Otherwise it has no leader, and only publishes its stored catalog.
+    pub has_elections: bool,
 }
 
 /// The problem of writes that keep failing.
@@ -122,6 +124,7 @@ impl Settings {
             log_bytes_max,
             folder: None,
             free_bytes_min: 0,
+            has_elections: true,
         }
     }
 }
@@ -219,7 +222,7 @@ impl Raft {
         transport: Arc<dyn Transport>,
         shutdown: CancellationToken,
     ) -> Result<(Raft, JoinHandle<()>), String> {
-        let Settings { peer, timing, log_bytes_max, .. } = settings;
+        let Settings { peer, timing, log_bytes_max, has_elections, .. } = settings;
         let (published, waiters) = (Published::default(), Arc::new(Waiters::default()));
         let start = Instant::now();
         let state_machine = storage.state_machine(published.clone(), waiters.clone()).await?;
@@ -299,7 +302,10 @@ impl Raft {
         };
         let (writer, own) = (batch::Writer::new(raft.clone()), raft.clone());
         let task = spawn(async move {
-            let elections = reserved.run(elections.run(shutdown.clone()));
+            let stop = shutdown.clone();
+            let elections = reserved.run(async move {
+                if has_elections { elections.run(stop).await } else { stop.cancelled().await }
+            });
             // Compaction wakes after each message of openraft, which costs little only on the same thread.
             let compaction = reserved.run(compaction);
             let _have_stopped = tokio::join!(elections, compaction, writer.run(shutdown));

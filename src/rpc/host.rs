@@ -73,6 +73,27 @@ pub enum HostAction {
     Identify {
         server_port: Option<u16>,
     },
+    /// Asks a server to connect to a host that has just joined.
+    ConnectBack(ConnectBack),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ConnectBack {
+    pub token: Secret,
+    /// The address that the host advertises, and the TCP ports that it needs there.
+    pub address: IpAddr,
+    pub ports: Vec<u16>,
+    /// What the host sends on each connection, so that no other one can answer in its place.
+    pub nonce: Uuid,
+}
+
+/// The result of [`ConnectBack`].
+#[derive(Serialize, Deserialize)]
+pub struct ConnectedBack {
+    /// The address from which the request has arrived.
+    pub source: IpAddr,
+    /// The ports at which the host has not answered, each with the reason.
+    pub failures: Vec<(u16, String)>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -136,6 +157,7 @@ pub enum HostResponse {
     Refused(String),
     /// The request has had no effect, but an earlier one may have admitted the host.
     Deferred(String),
+    ConnectedBack(ConnectedBack),
 }
 
 /// What a host needs for its configuration.

@@ -71,7 +71,10 @@ pub use connect::{ConnectError, Connector};
 pub use counters::Counters;
 pub use enrollment::{EnrollRequest, SecretsConnection, request_rights, responds, serve_secrets};
 pub use error_kind::ErrorKind;
-pub use host::{HostAction, HostOrigin, HostRequest, HostResponse, HttpsRequest, Joined, KeyringChange};
+pub use host::{
+    ConnectBack, ConnectedBack, HostAction, HostOrigin, HostRequest, HostResponse, HttpsRequest, Joined,
+    KeyringChange,
+};
 pub use host_secrets::{
     HostSecrets, HostStatus, HostValidity, Inquiry, KeyStep, NoSecrets, SecretsRequest, SecretsResponse,
 };

@@ -127,6 +127,7 @@ fn systemd_accepts_the_example_units() {
         "lictor.socket",
         "lictor-shutdown.service",
         "lictor-stop-last.service",
+        "lictor-wait-lookup.service",
         "lictor-wait-online.service",
     ] {
         let text = fs::read_to_string(examples().join("systemd").join(unit)).unwrap();

@@ -4,6 +4,7 @@
 
 pub mod address;
 pub(crate) mod attempts;
+pub(crate) mod connect_back;
 pub(crate) mod ephemeral;
 pub mod https;
 pub mod invite;

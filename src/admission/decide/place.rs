@@ -18,7 +18,8 @@ impl Position {
     /// Returns whether a server in this position executes a request itself.
     pub fn executes(self, action: &HostAction, catalog: &Catalog) -> bool {
         match (self, action) {
-            (_, HostAction::Authorities | HostAction::Validity { .. }) | (Position::Leader, _) => true,
+            (_, HostAction::Authorities | HostAction::Validity { .. } | HostAction::ConnectBack(_))
+            | (Position::Leader, _) => true,
             // Servers with expired certificates cannot elect a leader. An unknown token may be new, so the leader decides.
             (Position::Follower, HostAction::Sign { token, .. }) => {
                 catalog.token_by_secret(&token.0).is_some()

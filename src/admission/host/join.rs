@@ -16,7 +16,9 @@ use lictor_io::{
     net::tls::{TrustedServers, client_config, provider, trust_store},
     pace::{STEADY, wait_until},
 };
-use lictor_rpc::{HostAction, HostRequest, HostResponse, Unanswered, Wait, ask_any};
+use lictor_rpc::{
+    ConnectBack, ConnectedBack, HostAction, HostRequest, HostResponse, Unanswered, Wait, ask_any,
+};
 
 pub struct JoinError {
     pub text: String,
@@ -44,14 +46,10 @@ pub async fn send_until(
     let is_unsure = Cell::new(false);
     let has_false_server = Cell::new(false);
     let ask = async |server| {
-        let named = match exchange(line, server, TrustedServers::All, HostAction::Authorities).await? {
-            HostResponse::Authorities(all) => line.named_among(all),
-            _ => None,
-        };
+        let named = named_authorities(line, server).await?;
         let named = named.ok_or(OTHER_AUTHORITY).inspect_err(|_| has_false_server.set(true))?;
-        let roots = trust_store(named.iter().map(|der| CertificateDer::from(&der[..])));
         let was_unsure = is_unsure.replace(true);
-        Ok(match exchange(line, server, TrustedServers::Of(roots.into()), action.clone()).await? {
+        Ok(match exchange(line, server, trusting(&named), action.clone()).await? {
             HostResponse::Refused(text) => Err(JoinError { text, is_unsure: false, is_final: true }),
             HostResponse::Deferred(text) => Err(JoinError { text, is_unsure: was_unsure, is_final: false }),
             response => Ok((response, named.iter().map(|der| certificate_pem(der)).collect())),
@@ -69,6 +67,36 @@ pub async fn send_until(
         result => result,
     };
     wait_until(RETRY_TIME.max(deadline - Instant::now()), STEADY, ask_each).await?
+}
+
+/// Asks one server after the other to connect to this host. Returns the first result, or `None` if no server runs the test.
+pub async fn connect_back(
+    line: &InvitationLine,
+    request: &ConnectBack,
+) -> Option<(SocketAddr, ConnectedBack)> {
+    let ask = async |server| {
+        let named = named_authorities(line, server).await?.ok_or(OTHER_AUTHORITY)?;
+        match exchange(line, server, trusting(&named), HostAction::ConnectBack(request.clone())).await? {
+            HostResponse::ConnectedBack(result) => Ok((server, result)),
+            _ => Err("it has not run the test".to_string()),
+        }
+    };
+    ask_any(&line.servers, Wait::HELD, ask).await.ok()
+}
+
+/// Returns the authorities of a server as DER. `None` if they are not those of the invitation.
+async fn named_authorities(
+    line: &InvitationLine,
+    server: SocketAddr,
+) -> Result<Option<Vec<Vec<u8>>>, String> {
+    Ok(match exchange(line, server, TrustedServers::All, HostAction::Authorities).await? {
+        HostResponse::Authorities(all) => line.named_among(all),
+        _ => None,
+    })
+}
+
+fn trusting(authorities: &[Vec<u8>]) -> TrustedServers {
+    TrustedServers::Of(trust_store(authorities.iter().map(|der| CertificateDer::from(&der[..]))).into())
 }
 
 async fn exchange(

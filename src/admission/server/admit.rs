@@ -28,7 +28,7 @@ use lictor_catalog::{
 };
 use lictor_cluster::{Consistency, Place, Sender, Server, WriteError, now, unix_nanos};
 use lictor_gossip::PoolEnded;
-use lictor_io::{clock, mutex::lock, random, task::spawn_blocking};
+use lictor_io::{clock, mutex::lock, random, rate::Bucket, task::spawn_blocking};
 use lictor_rpc::{
     HostAction, HostOrigin, HostRequest, HostResponse, HostValidity, Inquiry, Joined, RequestId, Wait,
     ask_any,
@@ -39,6 +39,8 @@ pub struct Admissions {
     pub(crate) context: Arc<Context>,
     pub(crate) server: Arc<Server>,
     attempts: Mutex<Attempts>,
+    /// The remaining tests of new hosts.
+    pub(super) tests: Mutex<Bucket>,
 }
 
 /// Why a server has no response for a host. Another attempt may succeed, and this one may have had an effect.
@@ -69,7 +71,7 @@ pub enum AnswerError {
 
 impl Admissions {
     pub fn new(context: Arc<Context>, server: Arc<Server>) -> Admissions {
-        Admissions { context, server, attempts: Mutex::default() }
+        Admissions { context, server, attempts: Mutex::default(), tests: Mutex::default() }
     }
 
     /// Answers a request that a host, or a relaying server, has sent from the address `from`.
@@ -235,6 +237,7 @@ impl Admissions {
                 ))
             }
             HostAction::Secrets(request) => self.answer_secrets(&request, origin, false, None).await,
+            HostAction::ConnectBack(request) => Ok(self.connect_back(&request, origin.address).await),
             HostAction::Keyring(change) => self.change_keys(&change).await,
             HostAction::DescribeInvitation { token, id } => {
                 Ok(join::describe_invitation(&catalog, &token, id))

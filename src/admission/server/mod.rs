@@ -3,6 +3,7 @@
 
 pub(crate) mod accepted;
 mod admit;
+mod connect_back;
 pub(crate) mod ephemeral;
 pub(crate) mod first;
 mod keyring;

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use lictor_catalog::{Criteria, fold, judge};
 use lictor_cluster::{Cluster, Datacenter};
 use lictor_dns::{CatalogState, Published};
 use lictor_io::pace::{RAPID, poll};
@@ -15,8 +16,15 @@ use lictor_raft::Raft;
 const CATALOG_WAIT: Duration = Duration::from_secs(2);
 
 /// Cancels `serves` once the agent can answer, or has waited long enough.
-pub async fn open_when_ready(cluster: Arc<Cluster>, published: Published, serves: CancellationToken) {
-    let is_ready = || can_answer(&cluster, &published) && has_other_datacenters(&cluster, &published);
+pub async fn open_when_ready(
+    cluster: Arc<Cluster>,
+    published: Published,
+    lacks_address: bool,
+    serves: CancellationToken,
+) {
+    // Without its address, the agent cannot get a current catalog.
+    let has_catalog = if lacks_address { omits_own_instances } else { can_answer };
+    let is_ready = || has_catalog(&cluster, &published) && has_other_datacenters(&cluster, &published);
     let _is_late = timeout(CATALOG_WAIT, poll(RAPID, is_ready)).await;
     serves.cancel();
 }
@@ -29,6 +37,19 @@ fn can_answer(cluster: &Cluster, published: &Published) -> bool {
         CatalogState::Forwarded => cluster.client().is_none_or(|client| client.has_reached_a_server()),
         CatalogState::Stale | CatalogState::Incomplete => false,
     }
+}
+
+/// Returns whether DNS has a catalog, and leaves the instances of this host out of its answers.
+fn omits_own_instances(cluster: &Cluster, published: &Published) -> bool {
+    let Some(catalog) = published.catalog.load_full() else { return false };
+    let evidence = published.failed_hosts.load();
+    let criteria = Criteria::AllChecks { only_passing: false };
+    let node = catalog.node(&fold(&cluster.identity().node_name));
+    let mut instances = node.into_iter().flat_map(|node| node.instances());
+    instances.all(|instance| {
+        // The leader registers the instance of a server, so that server does not report it.
+        !judge(instance, Some(&evidence), criteria).is_healthy() || &*instance.service.id == "consul"
+    })
 }
 
 /// Returns whether DNS has the stored names and replicas of the other datacenters. That needs no contact with them.

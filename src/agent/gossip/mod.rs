@@ -11,4 +11,5 @@ pub(crate) mod no_leader;
 pub(crate) mod overload;
 pub(crate) mod shortage;
 mod two_primaries;
+pub(crate) mod unreachable;
 pub(crate) mod wan;

@@ -112,6 +112,7 @@ impl AuditedHandler {
             HostAction::Authorities
             | HostAction::Validity { .. }
             | HostAction::Identify { .. }
+            | HostAction::ConnectBack(_)
             | HostAction::DescribeInvitation { .. }
             | HostAction::Keyring(_) => {
                 return None;

@@ -14,6 +14,7 @@ use lictor_config::{AddressSource, Config};
 use lictor_io::{
     atomic_file,
     net::{InterfaceKind, has_address, own_addresses, source_for},
+    pace::QUICK,
     supervisor::Supervisor,
 };
 
@@ -46,7 +47,7 @@ impl AddressWatch {
         }
     }
 
-    /// Returns the address that the agent chooses now. `None` if its configuration has one.
+    /// Returns the address that the agent has now. `None` if it listens on all addresses, or was not invited.
     ///
     /// # Errors
     /// Returns what the agent has to wait for.
@@ -56,23 +57,33 @@ impl AddressWatch {
             AddressSource::Awaited(ip, place) if !has_address(*ip) => Err(format!(
                 "this host does not have the address {ip} now; to let the agent choose one, delete bind_addr at {place}, and restart it"
             )),
-            AddressSource::Awaited(..) | AddressSource::Configured => Ok(None),
+            AddressSource::Awaited(ip, _) => Ok(Some(*ip)),
+            AddressSource::Configured => Ok(None),
+        }
+    }
+
+    /// Returns the address that the agent has had last. `None` before its first choice.
+    pub fn last(&self) -> Option<IpAddr> {
+        match &self.source {
+            AddressSource::Awaited(ip, _) => Some(*ip),
+            AddressSource::Chosen | AddressSource::Configured => self.choice.as_ref().map(|choice| choice.ip),
         }
     }
 
     /// Returns the new address once the agent must change it. Meanwhile it runs on, because its address may return.
-    pub async fn changed(&mut self, current: IpAddr, supervisor: Supervisor) -> IpAddr {
+    /// `current` is `None` if the agent has started without an address.
+    pub async fn changed(&mut self, current: Option<IpAddr>, supervisor: Supervisor) -> IpAddr {
         if self.source == AddressSource::Configured {
             return std::future::pending().await;
         }
         let job = supervisor.job(Code::AddressLost);
         loop {
-            sleep(CHECK_INTERVAL).await;
             match self.find() {
-                Ok(Some(ip)) if ip != current => return ip,
+                Ok(Some(ip)) if Some(ip) != current => return ip,
                 found => job.report(&found),
             }
             job.escalate();
+            sleep(if current.is_some() { CHECK_INTERVAL } else { QUICK }).await;
         }
     }
 
@@ -84,10 +95,9 @@ impl AddressWatch {
                 let renewed = former.renewed(&own_addresses());
                 self.lost = renewed.is_none().then(|| self.lost.unwrap_or_else(Instant::now));
                 let substitute = || former.substitute(&network(&self.servers), self.lost?.elapsed());
-                renewed.or_else(substitute).ok_or_else(|| match former.beside.is_empty() {
-                    true => format!("the interface {} has no address", former.interface),
-                    false => format!("the interface {} has lost the address {}", former.interface, former.ip),
-                })?
+                let describe =
+                    || format!("the address {} is missing on the interface {}", former.ip, former.interface);
+                renewed.or_else(substitute).ok_or_else(describe)?
             }
         };
         if self.choice.as_ref() != Some(&choice)

@@ -209,6 +209,7 @@ async fn run_agent(
     let activation = activation.for_agent(&config.agent).context("Error copying the inherited sockets")?;
     let own_dir = config.data_dir.clone().unwrap_or_default();
     let mut address = AddressWatch::new(config, &own_dir);
+    let own_address = if flags.lacks_address { None } else { flags.own_address };
     let mut config_files = config.auto_reload.then(|| ConfigFiles::new(flags.clone(), config.files.clone()));
     let (new_watches, mut reloaded_watches) = watch::channel(config.watches.clone());
     let (new_warnings, warnings) = watch::channel(Vec::new());
@@ -241,12 +242,12 @@ async fn run_agent(
     let mut watchdog = notify::watchdog_interval().map(tokio::time::interval);
     let leaving = agent.leave_requested();
     let (mut ready, mut is_ready) = (pin!(agent.ready()), false);
-    let mut moved = pin!(address.changed(config.advertise, agent.supervisor().clone()));
+    let mut moved = pin!(address.changed(own_address, agent.supervisor().clone()));
     let mut objection = pin!(agent.objection());
     let event = loop {
         tokio::select! {
             ip = &mut moved => {
-                tracing::info!(former = %config.advertise, address = %ip, "the agent starts again with another address");
+                tracing::info!(former = %config.advertise, address = %ip, "the agent starts again, because its address has changed or arrived");
                 agent.stop().await;
                 return Ok(Ending::StartAgain);
             }

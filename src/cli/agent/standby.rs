@@ -1,4 +1,4 @@
-//! Holds an invited agent back while its host has no address for it, or while it is a refused copy. It has no HTTP API
+//! Holds an invited agent back until it has chosen its first address, or while it is a refused copy. It has no HTTP API
 //! then, so commands read the reason from a file.
 
 use std::{net::IpAddr, path::Path, time::Duration};
@@ -21,11 +21,13 @@ use lictor_io::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Longest time for which an agent without an address delays the units that need it. They start without it after that.
+/// Longest time for which an agent that has never had an address delays the units that need it. They start without it after that.
 const BOOT_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// Waits until the agent may start, and puts the address that it has chosen into the flags. Returns the configuration
 /// to start with, or `None` if a signal ends the process.
+///
+/// An agent whose address is missing starts without it, because the unit of a tunnel may wait for this agent.
 pub async fn wait(
     flags: &mut Flags,
     mut config: Config,
@@ -39,7 +41,8 @@ pub async fn wait(
     let mut delays_boot_until = Some(Instant::now() + BOOT_DELAY_MAX);
     let ready = loop {
         let reason = match (address.find(), read_refusal(&config, data_dir).map_err(Failure::new)?) {
-            (Ok(chosen), None) => break Some(chosen),
+            (Ok(chosen), None) => break Some((chosen, None)),
+            (Err(reason), None) if address.last().is_some() => break Some((address.last(), Some(reason))),
             (Err(reason), _) => format!("the agent waits for an address: {reason}"),
             (Ok(chosen), Some(copy)) => {
                 delays_boot_until = delays_boot_until.map(|_| Instant::now());
@@ -81,11 +84,15 @@ pub async fn wait(
 
     // Commands read the file only while no agent responds.
     let _is_gone = atomic_file::remove(&data_dir.join(STANDBY_FILE));
-    let Some(chosen) = ready else { return Ok(None) };
-    if !shown.is_empty() {
+    let Some((own_address, absence)) = ready else { return Ok(None) };
+    if let Some(reason) = &absence {
+        tracing::warn!("the agent serves only this host until it has its address: {reason}");
+        notify::status(&format!("the agent waits for an address: {reason}"));
+    } else if !shown.is_empty() || flags.lacks_address {
         notify::status("");
     }
-    flags.own_address = chosen;
+    flags.own_address = own_address;
+    flags.lacks_address = absence.is_some();
     StartConfig::load(flags).map(Some)
 }
 

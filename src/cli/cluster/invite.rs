@@ -261,8 +261,10 @@ fn describe(created: &Invitation) -> String {
     let Invitation { id, expiration_time, services, invitation, .. } = created;
     let hosts = describe_hosts(created);
     let services = allowed_services(services);
+    let servers = invitation.parse::<InvitationLine>().map(|line| line.servers).unwrap_or_default();
+    let servers = Vec::from_iter(servers.iter().map(ToString::to_string)).join(", ");
     format!(
-        "This invites {hosts}, until {expiration_time}.\nEach host may register {services}.\nRun `sudo lictor init -` there, and paste this invitation. Keep it secret:\n\n  {invitation}\n\nTo revoke it, run `sudo lictor invite -revoke {id}`."
+        "This invites {hosts}, until {expiration_time}.\nEach host may register {services}.\nIt must reach a server at {servers}, and the servers must reach it.\nRun `sudo lictor init -` there, and paste this invitation. Keep it secret:\n\n  {invitation}\n\nTo revoke it, run `sudo lictor invite -revoke {id}`."
     )
 }
 

@@ -311,7 +311,7 @@ table! {
             "run `sudo lictor reset` there, and invite it as a new host";
     }
 
-    /// An invited agent has [no address](../operate/hosts.md#addresses), or is such a copy. Or the unit of an agent fails at its
+    /// An invited agent has never had an [address](../operate/hosts.md#addresses), or is such a copy. Or the unit of an agent fails at its
     /// start. Only root's `lictor status` on that host shows this.
     AgentWaits = "agent_waits", Problem, is_counted: false {
         AgentWaits = "agent_waits",
@@ -464,6 +464,9 @@ table! {
         ZoneFileInvalid = "zone_file_invalid",
             "a zone file has errors, so DNS responses come from its last valid version or fail",
             "correct it; `lictor validate` lists all errors";
+        HostUnreachable = "host_unreachable",
+            "this host keeps failing and returning, because it reaches the servers, but the leader cannot connect to it",
+            "open that port in its firewall; behind NAT, forward the port and set advertise_addr, or connect the hosts with a VPN";
         GossipUdpBlocked = "gossip_udp_blocked",
             "gossip reaches other agents only over TCP, so changes of members spread slowly",
             "open that port for UDP in the firewalls of this host and of the others";
@@ -510,8 +513,8 @@ table! {
             "a limit of this agent has refused gRPC clients in the last 150 s, so they may lack instances",
             "raise the limit if it has a setting, or let the programs use an agent on their own host and share their channels";
         AddressLost = "address_lost",
-            "the host has lost the address of this agent, so other agents cannot reach it",
-            "check the network of this host";
+            "the host lacks the address of this agent, so other agents cannot reach it",
+            "check the network or the tunnel of this host";
         MeshCaNotCreated = "mesh_ca_not_created",
             "the leader cannot create the authority of the service mesh, so services get no certificates",
             "correct connect.ca_config of the servers";
@@ -604,6 +607,9 @@ table! {
 
     /// Any other note. A command takes each kind that it does not know for a problem, so new notes have this kind.
     Unsupported = "unsupported", Note, is_counted: false {
+        UnitStartsLate = "unit_starts_late",
+            "lictor.service on this host starts after a unit that waits for name resolution, so lookups fail during a boot",
+            "delete that line with `sudo systemctl edit lictor`, because the agent needs no address to start";
         DefaultAuditIncomplete = "default_audit_incomplete",
             "lines are missing in the default audit log",
             "if you need all of them, set lictor.audit.file to a file on another disk";

@@ -167,7 +167,8 @@ impl Server {
         let lanes = Arc::new(Lanes::new(rpc.connector().clone()));
         let transport = RaftTransport { lanes: lanes.clone(), addresses: addresses.clone() };
         let data_dir = settings.raft.folder.as_deref().and_then(Path::parent).map(Path::to_owned);
-        let has_booted = settings.raft.folder.as_deref().is_some_and(first_contact::has_booted);
+        let has_booted = settings.raft.has_elections
+            && settings.raft.folder.as_deref().is_some_and(first_contact::has_booted);
         let (raft, task) = Raft::open(settings.raft, Arc::new(transport), stop.clone()).await?;
         if let Some(version) = lictor_io::host::simulated_command_version() {
             raft.set_command_version(version);

@@ -60,7 +60,12 @@ const WAN: Keys = Keys {
 /// on which the agent listens. The second pool is `None` if its address or its networks are invalid.
 ///
 /// Invalid values for the second pool cause only warnings, because earlier versions ignored its keys.
-pub fn read(top: &mut Fields, bind: IpAddr, dev: bool) -> (PoolSettings, Option<PoolSettings>) {
+pub fn read(
+    top: &mut Fields,
+    bind: IpAddr,
+    bind_wan: IpAddr,
+    dev: bool,
+) -> (PoolSettings, Option<PoolSettings>) {
     let rejoin_after_leave = top.bool("rejoin_after_leave").unwrap_or(false);
     let mut lan = PoolSettings {
         bind,
@@ -71,7 +76,8 @@ pub fn read(top: &mut Fields, bind: IpAddr, dev: bool) -> (PoolSettings, Option<
     read_pool(top, &LAN, &mut lan, dev);
     lan.joining.addresses = read_join_addresses(top, &LAN);
     read_listener(top, &LAN, &mut lan);
-    let mut wan = PoolSettings { bind, rejoin_after_leave, timing: Timing::wan(), ..PoolSettings::default() };
+    let mut wan =
+        PoolSettings { bind: bind_wan, rejoin_after_leave, timing: Timing::wan(), ..PoolSettings::default() };
     top.tolerantly(DEFAULT_APPLIES, |top| read_pool(top, &WAN, &mut wan, dev));
     wan.joining.addresses = top.tolerantly("it is ignored", |top| read_join_addresses(top, &WAN));
     let errors_before = top.diagnostics.error_count();

@@ -1,8 +1,8 @@
 //! Replaces the address templates in the tree of a configuration by their results, before its keys are read.
 
-use std::cell::LazyCell;
+use std::{cell::LazyCell, net::IpAddr};
 
-use super::reader::Diagnostics;
+use super::{flags::Flags, reader::Diagnostics};
 use crate::template::{self, Interface, is_template};
 use lictor_catalog::syntax::{Kind, Member, Value};
 
@@ -11,6 +11,7 @@ pub(crate) struct Expander {
     interfaces: LazyCell<Result<Vec<Interface>, String>>,
     /// Whether the configuration may be for another host, which has other interfaces.
     is_for_any_host: bool,
+    own_address: Option<IpAddr>,
 }
 
 /// Keys that take addresses. `*` means every key of a block.
@@ -42,8 +43,12 @@ const KEYS: &[&str] = &[
 const CHECK_KEYS: [&str; 5] = ["http", "tcp", "udp", "grpc", "h2ping"];
 
 impl Expander {
-    pub(crate) fn new(interfaces: fn() -> Result<Vec<Interface>, String>, is_for_any_host: bool) -> Expander {
-        Expander { interfaces: LazyCell::new(interfaces), is_for_any_host }
+    pub(crate) fn new(interfaces: fn() -> Result<Vec<Interface>, String>, flags: &Flags) -> Expander {
+        Expander {
+            interfaces: LazyCell::new(interfaces),
+            is_for_any_host: flags.validate,
+            own_address: flags.own_address,
+        }
     }
 
     /// Replaces the templates in the settings of the agent. A key whose template finds no address counts as unset.
@@ -63,6 +68,9 @@ impl Expander {
                     let result = result.ok()?;
                     if !result.is_empty() {
                         return Some(result);
+                    }
+                    if self.needs_agent(text) {
+                        return None;
                     }
                     let text = format!("{path}: the template {text:?} finds no address on this host");
                     // Without this key, the agent would listen on all addresses.
@@ -89,6 +97,7 @@ impl Expander {
             match is_template(text).then(|| self.evaluate(text)) {
                 None => {}
                 Some(Ok(result)) if !result.is_empty() => *text = result,
+                Some(Ok(_)) if self.needs_agent(text) => {}
                 Some(failed) => {
                     let reason = failed.err().unwrap_or_else(|| "it finds no address on this host".into());
                     let text = format!("{path}: the address template is not replaced: {reason}");
@@ -110,7 +119,12 @@ impl Expander {
 
     fn evaluate(&self, text: &str) -> Result<String, String> {
         let interfaces = self.interfaces.as_ref().map_err(Clone::clone)?;
-        Ok(template::evaluate(text, interfaces)?.trim().into())
+        Ok(template::evaluate(text, interfaces, self.own_address)?.trim().into())
+    }
+
+    /// Returns whether a template has a result only in the running agent, so that `lictor validate` must not warn about it.
+    fn needs_agent(&self, template: &str) -> bool {
+        self.is_for_any_host && template.contains("GetAgentIP")
     }
 
     fn describe_host(&self) -> String {

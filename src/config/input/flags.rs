@@ -40,9 +40,12 @@ pub struct Flags {
     /// Whether to check only the files, for `lictor validate`. Required keys may then be missing.
     #[arg(skip)]
     pub validate: bool,
-    /// The address that an invited agent has chosen. It counts only if no key has one.
+    /// The address of an invited agent on its host. It is the agent's choice unless a key has one.
     #[arg(skip)]
     pub own_address: Option<IpAddr>,
+    /// Whether the host lacks that address now. The agent then listens on loopback instead.
+    #[arg(skip)]
+    pub lacks_address: bool,
     /// The package's configuration file, if an invitation has replaced the single server that it describes.
     #[arg(skip)]
     pub packaged_file: Option<std::path::PathBuf>,

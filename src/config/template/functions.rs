@@ -1,6 +1,6 @@
 //! The functions of address templates, and the values with which they compute.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use super::{
     address::Interface,
@@ -20,6 +20,8 @@ pub enum Value {
 /// The functions on a host with certain interfaces.
 pub struct Functions<'a> {
     interfaces: &'a [Interface],
+    /// The address of an invited agent.
+    own_address: Option<IpAddr>,
     filters: Filters,
 }
 
@@ -29,6 +31,7 @@ const EXAMPLES: &[&str] = &[
     "GetDefaultInterfaces",
     "GetPrivateInterfaces",
     "GetPublicInterfaces",
+    "GetAgentIP",
     "GetPrivateIP",
     "GetPrivateIPs",
     "GetPublicIP",
@@ -86,8 +89,8 @@ impl Value {
 }
 
 impl<'a> Functions<'a> {
-    pub fn new(interfaces: &'a [Interface]) -> Self {
-        Functions { interfaces, filters: Filters::default() }
+    pub fn new(interfaces: &'a [Interface], own_address: Option<IpAddr>) -> Self {
+        Functions { interfaces, own_address, filters: Filters::default() }
     }
 
     pub fn call(&mut self, name: &str, arguments: &[Value]) -> Result<Value, String> {
@@ -106,6 +109,7 @@ impl<'a> Functions<'a> {
             }
             ("GetPrivateInterfaces", []) => List(private()?.into()),
             ("GetPublicInterfaces", []) => List(public()?.into()),
+            ("GetAgentIP", []) => Text(self.own_address.map(|ip| ip.to_string()).unwrap_or_default()),
             ("GetPrivateIP", []) => first("address", &private()?)?,
             ("GetPublicIP", []) => first("address", &public()?)?,
             ("GetPrivateIPs", []) => join("address", " ", &sorted("size", &Interface::is_private)?)?,

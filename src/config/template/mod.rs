@@ -1,7 +1,7 @@
 //! Evaluates address templates, such as `{{ GetInterfaceIP "eth0" }}`, over a list of interfaces. It has no I/O.
 //!
 //! The syntax is that of Go's `text/template`, and the functions are those that
-//! <https://pkg.go.dev/github.com/hashicorp/go-sockaddr/template> documents.
+//! <https://pkg.go.dev/github.com/hashicorp/go-sockaddr/template> documents, and `GetAgentIP`.
 
 mod address;
 mod functions;
@@ -9,6 +9,8 @@ mod parse;
 mod select;
 #[cfg(test)]
 mod tests;
+
+use std::net::IpAddr;
 
 pub(super) use address::Interface;
 #[cfg(any(test, debug_assertions))]
@@ -28,15 +30,19 @@ pub(super) fn is_template(text: &str) -> bool {
     text.contains("{{")
 }
 
-/// Returns the text that a template produces on a host with these interfaces.
-pub(super) fn evaluate(template: &str, interfaces: &[Interface]) -> Result<String, String> {
+/// Returns the text that a template produces on a host with these interfaces. `own_address` is that of an invited agent.
+pub(super) fn evaluate(
+    template: &str,
+    interfaces: &[Interface],
+    own_address: Option<IpAddr>,
+) -> Result<String, String> {
     if template.len() > TEMPLATE_BYTES_MAX {
         return Err(format!("it has {} bytes; expected at most {TEMPLATE_BYTES_MAX}", template.len()));
     }
     let nodes = parse::parse(template)?;
     let all = Value::List(interfaces.into());
     let mut evaluation = Evaluation {
-        functions: Functions::new(interfaces),
+        functions: Functions::new(interfaces, own_address),
         variables: vec![("", all.clone())],
         output: String::new(),
         steps: 0,

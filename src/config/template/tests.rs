@@ -5,6 +5,7 @@ use super::{evaluate, examples};
 #[test]
 fn functions_select_addresses() {
     for (pipeline, expected) in [
+        ("GetAgentIP", "10.9.9.9"),
         ("GetPrivateIP", "10.1.2.3"),
         ("GetPublicIP", "8.8.4.4"),
         ("GetPublicIPs", "8.8.4.4"),
@@ -22,7 +23,7 @@ fn functions_select_addresses() {
         (r#"index GetAllInterfaces 1 | Attr "address""#, "::1"),
     ] {
         assert_eq!(
-            evaluate(&format!("{{{{ {pipeline} }}}}"), &examples()).as_deref(),
+            evaluate(&format!("{{{{ {pipeline} }}}}"), &examples(), Some([10, 9, 9, 9].into())).as_deref(),
             Ok(expected),
             "{pipeline}"
         );
@@ -52,7 +53,11 @@ fn lists_are_filtered_sorted_and_changed() {
         (r#"offset 2 | limit 1 | math "mask" "16""#, "10.1.0.0"),
     ] {
         let template = format!(r#"{{{{ GetAllInterfaces | {commands} | join "address" " " }}}}"#);
-        assert_eq!(evaluate(&template, &examples()).as_deref(), Ok(expected), "{commands}");
+        assert_eq!(
+            evaluate(&template, &examples(), Some([10, 9, 9, 9].into())).as_deref(),
+            Ok(expected),
+            "{commands}"
+        );
     }
 }
 
@@ -62,7 +67,11 @@ fn attributes_describe_the_address_and_its_network() {
         first_usable=10.1.2.1,last_usable=10.1.2.254,hex=0a010203,octets=10 1 2 3,uint32=167838211,flags=up|broadcast";
     for (name, expected) in expected.split(',').filter_map(|pair| pair.split_once('=')) {
         let template = format!("{{{{ GetDefaultInterfaces | attr {name:?} }}}}");
-        assert_eq!(evaluate(&template, &examples()).as_deref(), Ok(expected), "{name}");
+        assert_eq!(
+            evaluate(&template, &examples(), Some([10, 9, 9, 9].into())).as_deref(),
+            Ok(expected),
+            "{name}"
+        );
     }
 }
 
@@ -78,7 +87,11 @@ fn blocks_and_variables_work_as_in_go() {
         (r#"{{ with $a := GetInterfaceIP "x" }}{{ $a }}{{ else }}none{{ end }}"#, "none"),
         (r#"{{/* a */}}{{ $a := len . }}{{ if eq $a 1 }}a{{ else if not (ne $a 9) }}b{{ end }}"#, "b"),
     ] {
-        assert_eq!(evaluate(template, &examples()).as_deref(), Ok(expected), "{template}");
+        assert_eq!(
+            evaluate(template, &examples(), Some([10, 9, 9, 9].into())).as_deref(),
+            Ok(expected),
+            "{template}"
+        );
     }
 }
 
@@ -100,7 +113,7 @@ fn errors_say_what_is_expected() {
         (&nested, "more than 10000 steps"),
         (&doubled, "more than 65536 bytes"),
     ] {
-        let error = evaluate(template, &examples()).unwrap_err();
+        let error = evaluate(template, &examples(), Some([10, 9, 9, 9].into())).unwrap_err();
         assert!(error.contains(expected), "{template}: {error}");
     }
 }

@@ -32,7 +32,8 @@ pub use listen::{Accept, BoundListener, Listener, bind, bind_even_if_absent, ser
 pub use lookup::fuzz;
 pub use lookup::{connect_to_host, hosts_lines, lookup, lookup_blocking, name_servers};
 pub use own_address::{
-    DUMMY_ADDRESS, InterfaceKind, OwnAddress, has_address, is_private, own_addresses, source_for,
+    DUMMY_ADDRESS, InterfaceKind, OwnAddress, has_address, is_link_local, is_private, own_addresses,
+    source_for,
 };
 pub use stream::{Stream, close_if_peer_dies, close_if_peer_stalls, connect};
 

@@ -87,6 +87,13 @@ pub fn is_private(ip: IpAddr) -> bool {
     }
 }
 
+pub fn is_link_local(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    }
+}
+
 /// Returns whether a socket can be bound to an address. That includes all loopback addresses.
 pub fn has_address(ip: IpAddr) -> bool {
     if_simulated!(|world| world.address() == Some(ip));

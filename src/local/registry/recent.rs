@@ -99,21 +99,26 @@ impl Local {
         resumed
     }
 
-    /// Adds the check that takes all instances out of DNS. It is not saved, so it ends with this agent.
     pub fn begin_shutdown(&mut self) {
+        self.is_shutting_down = true;
+        self.withdraw_all();
+    }
+
+    /// Adds the check that takes all instances out of DNS. It is not saved, so it ends with this agent.
+    pub fn withdraw_all(&mut self) {
         let check = Check {
             id: HOST_SHUTDOWN.into(),
             name: "Host Shutdown".into(),
             kind: "maintenance".into(),
             status: Status::Critical,
-            notes: "The host has shut down. Its instances return when its agent starts again.".into(),
+            notes: "The host has shut down, or has started without its address. Its instances return when its agent has one.".into(),
             ..Check::default()
         };
         self.put_record(check, None, Source::Shutdown);
     }
 
     pub fn is_shutting_down(&self) -> bool {
-        self.checks.contains_key(HOST_SHUTDOWN)
+        self.is_shutting_down
     }
 }
 

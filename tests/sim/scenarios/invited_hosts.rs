@@ -144,7 +144,7 @@ fn agents_wait_for_an_address_and_follow_a_new_one() {
         site.set_host_address(address.unwrap().to_string().parse().ok())
     };
     all[3].set_host_address(None);
-    all[3].wait_for_problem(&["the interface eth0 has no address"]);
+    all[3].wait_for_problem(&["is missing on the interface eth0"]);
     restore(&all[3], former[3]);
     all[3].wait_for_status(Finished::is_success);
 
@@ -155,7 +155,7 @@ fn agents_wait_for_an_address_and_follow_a_new_one() {
         site.start();
     }
     sleep(200);
-    all[0].wait_for_problem(&["agent_waits", "the interface eth0 has no address"]);
+    all[0].wait_for_problem(&["address_lost", "is missing on the interface eth0"]);
     all[..3].iter().zip(former).for_each(|(site, address)| restore(site, address));
     all[3].set_host_address(Some(fresh_address()));
     for site in &all {
@@ -200,8 +200,9 @@ fn agent_with_bind_names_the_line_when_its_address_is_gone() {
     ash.set_host_address(Some(fresh_address()));
     ash.wait_for_problem(&[&advice]);
     ash.start();
-    ash.wait_for_problem(&["agent_waits", &advice]);
+    ash.wait_for_problem(&["address_lost", &advice]);
     fs::write(&path, text.replace("\nbind_addr", "\n#")).unwrap();
+    ash.start();
     oak.wait_for_name(WEB, &[&oak, &ash]);
 }
 

@@ -48,6 +48,7 @@ mod missing_token;
 mod named_ports;
 mod names_in_use;
 mod near;
+mod networks;
 mod notifications;
 mod older_primary;
 mod only_server;
@@ -136,6 +137,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     members::SCENARIOS,
     names_in_use::SCENARIOS,
     near::SCENARIOS,
+    networks::SCENARIOS,
     notifications::SCENARIOS,
     membership::SCENARIOS,
     mesh_secondary::SCENARIOS,

@@ -1,6 +1,7 @@
 //! Tests of the decisions, with a catalog of the primary datacenter `dc1` to which they apply the writes.
 
 mod address;
+mod connect_back;
 mod ephemeral;
 mod https;
 mod invite;

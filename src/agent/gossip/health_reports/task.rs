@@ -33,6 +33,7 @@ pub async fn run(
     registrations: Arc<Registrations>,
     pool: Pool,
     data_dir: Option<PathBuf>,
+    lacks_address: bool,
 ) {
     let (file, node_id) = (data_dir.map(|folder| folder.join("health-report")), cluster.identity().node_id);
     let path = file.clone();
@@ -44,6 +45,10 @@ pub async fn run(
         // The programs have stopped since that report, so their checks must pass again.
         former = report.failures();
         to_save.send_replace(former.as_ref().map(|report| report.to_string().into()));
+    }
+    // An agent that starts without its address is in an outage already. Its own answers need the report at once.
+    if lacks_address {
+        former.get_or_insert_with(|| HealthReport::new(node_id, [], false));
     }
     let mut sender = Sender::new(node_id, former);
     sender.may_count_as_down = registrations.has_booted();

@@ -97,7 +97,8 @@ pub fn ignored_flags(flags: &Init, config: &Config) -> Vec<&'static str> {
         |flag: &Option<String>, own: &str| flag.as_ref().is_some_and(|name| !name.eq_ignore_ascii_case(own));
     let agent = &config.agent;
     let all = [
-        ("-bind", flags.bind.is_some_and(|ip| ip != agent.rpc.local_address)),
+        ("-bind", flags.bind.is_some_and(|ip| ip != agent.pool.bind)),
+        ("-advertise", flags.advertise.is_some_and(|ip| ip != config.advertise)),
         ("-advertise-wan", flags.advertise_wan.is_some_and(|ip| ip != config.advertise_wan)),
         ("-client", flags.client.is_some_and(|ip| agent.http_addrs.iter().all(|own| own.ip() != ip))),
         ("-node", is_other(&flags.node, &config.node_name)),

@@ -85,6 +85,7 @@ pub async fn join(flags: &mut Flags, config: &Config) -> Result<bool, String> {
             client: None,
             dns: None,
             host_port: None,
+            advertise: None,
             advertise_wan: None,
             wants_https: false,
         };

@@ -23,6 +23,9 @@ pub struct Init {
     /// address at which other agents reach this one (default: the agent chooses one, and follows changes)
     #[arg(long, value_name = "ADDRESS")]
     pub bind: Option<IpAddr>,
+    /// for a host behind NAT: address at which other agents reach it; the agent still listens on its own one
+    #[arg(long, value_name = "ADDRESS")]
+    pub advertise: Option<IpAddr>,
     /// for a server behind NAT: address at which other datacenters reach it
     #[arg(long, value_name = "ADDRESS")]
     pub advertise_wan: Option<IpAddr>,

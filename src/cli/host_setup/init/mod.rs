@@ -22,6 +22,7 @@ pub mod servers;
 mod setup;
 pub mod unit;
 pub mod user;
+mod way_back;
 
 use std::{
     io::IsTerminal,
@@ -133,7 +134,7 @@ async fn run(flags: &Init) -> Result<Summary, Failure> {
     }
     setup.owner = User::find().filter(|_| is_system);
     match &before {
-        Some(before) => create(&setup, before).await.map_err(failed)?,
+        Some(before) => create(&setup, before, has_unit).await.map_err(failed)?,
         None => repair(&setup, flags).await.map_err(failed)?,
     }
     let adds_https =
@@ -273,6 +274,7 @@ fn plan(flags: &Init) -> Result<Setup, String> {
         client: flags.client,
         dns: None,
         host_port: None,
+        advertise: flags.advertise,
         advertise_wan: flags.advertise_wan,
         wants_https: !flags.no_https,
     };
@@ -339,11 +341,18 @@ async fn find_address(setup: &mut Setup) -> Result<(), String> {
     let is_chosen =
         setup.consul.as_ref().is_none_or(|consul| consul.config().address_source == AddressSource::Chosen);
     setup.address = (bind.is_none() && is_chosen).then(|| reach::choose_address(server)).transpose()?;
+    // With only `advertise_addr`, the agent would listen on all addresses. A forwarded port needs a fixed one anyway.
+    let chosen = setup.address.as_ref().map(|choice| choice.ip);
+    if let Some((advertised, own)) = setup.own.advertise.zip(bind.or(chosen)) {
+        reach::check_advertise(advertised, own)?;
+        setup.own.bind = setup.own.bind.or(chosen);
+    }
     Ok(())
 }
 
-/// Writes the files of a new host, and checks that it reaches the gossip of its servers.
-async fn create(setup: &Setup, before: &Before) -> Result<(), String> {
+/// Writes the files of a new host, and checks that it reaches the gossip of its servers. If this command starts the agent, it
+/// knows its ports, and also checks the way back.
+async fn create(setup: &Setup, before: &Before, starts_agent: bool) -> Result<(), String> {
     let joined = setup.create(before).await?;
     let members = if joined.role == HostRole::Datacenter { &joined.primary_servers } else { &joined.servers };
     if !members.is_empty()
@@ -351,12 +360,15 @@ async fn create(setup: &Setup, before: &Before) -> Result<(), String> {
     {
         return Err(setup.take_back(before, &format!("{error} Gossip also needs it for UDP.")).await);
     }
+    if starts_agent && let Err(error) = way_back::check(setup, joined.role).await {
+        return Err(setup.take_back(before, &error).await);
+    }
     let role = match (joined.role, &setup.origin) {
         (HostRole::Client, _) => "a client agent",
         (HostRole::Server, Origin::Invited(_)) => "a server",
         _ => "the first server",
     };
-    let address = setup.bind().or(setup.address.as_ref().map(|choice| choice.ip));
+    let address = setup.own.advertise.or(setup.bind()).or(setup.address.as_ref().map(|choice| choice.ip));
     let address = address.map(|ip| format!(", at {ip}")).unwrap_or_default();
     report(format!("{} is {role} of {}{address}.", setup.own.node, joined.datacenter));
     report(format!("Wrote {} and {SECRETS}.", setup.layout.file(CONFIG).display()));
@@ -449,7 +461,7 @@ fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bo
         lines.push(format!("  {sudo}lictor invite -uses 50 -ttl 24h  # client agents"));
     }
     if setup.own.advertise_wan.is_some() {
-        lines.push("\nDNS in other datacenters returns the local address of this host, which may belong to another machine there. To return the address of -advertise-wan, set `translate_wan_addrs = true` on their agents.".into());
+        lines.push("\nDNS in other datacenters returns the local address of this host, which they may not reach. To return the address of -advertise-wan, set `translate_wan_addrs = true` on their agents.".into());
     }
     if setup.is_trial() {
         lines.push("\nThis is an isolated copy, with its own authorities, gossip key and admin.token. All other tokens and all addresses in it are those of production, so protect it like the backup.".into());

@@ -14,7 +14,7 @@ use crate::{
 };
 use lictor_admission::{InvitationLine, decide::address::Choice};
 use lictor_io::{
-    net::{Stream, has_address, reason, source_for},
+    net::{Stream, has_address, is_link_local, is_private, own_addresses, reason, source_for},
     pace::{MODERATE, wait_until},
 };
 
@@ -27,6 +27,21 @@ pub fn check_bind(ip: IpAddr) -> Result<(), String> {
         true => Ok(()),
         false => Err(format!("-bind: this host does not have the address {ip}; {}", list_addresses())),
     }
+}
+
+/// Checks that other hosts can reach an agent that listens on `own` at the address in `-advertise`.
+pub fn check_advertise(ip: IpAddr, own: IpAddr) -> Result<(), String> {
+    if ip.is_unspecified() || is_link_local(ip) || ip.is_loopback() && !own.is_loopback() {
+        return Err(format!(
+            "-advertise: found {ip}; expected an address at which other hosts reach this one"
+        ));
+    }
+    if ip != own && !own.is_unspecified() && own_addresses().iter().any(|address| address.ip == ip) {
+        return Err(format!(
+            "-advertise: this host has {ip} itself, but its agent would listen on {own}; use -bind {ip} instead"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the address that reaches a server, or without one that of the first server.
@@ -83,9 +98,19 @@ pub async fn connect_to_any(servers: &[SocketAddr], bind: Option<IpAddr>) -> Res
     failures.sort();
     let port = servers.first().map_or(0, SocketAddr::port);
     let source = servers.iter().find_map(|server| source_for(server.ip()));
-    let advice = match bind.zip(source).filter(|(bind, source)| bind != source) {
-        Some((bind, source)) => format!("The route to them uses {source}, and not {bind}; leave -bind out."),
-        None => format!("Check that their agents run, and open TCP port {port} in the firewalls."),
+    let are_private = servers.iter().all(|server| is_private(server.ip()));
+    let to_connect = "Connect it to their network, for example with a VPN.";
+    let advice = match (source, bind) {
+        (None, _) => format!("This host has no route to these addresses. {to_connect}"),
+        (Some(source), _) if are_private && !is_private(source) => {
+            format!(
+                "These addresses are private, and this host has no route to them except from its public address {source}. {to_connect}"
+            )
+        }
+        (Some(source), Some(bind)) if bind != source => {
+            format!("The route to them uses {source}, and not {bind}; leave -bind out.")
+        }
+        _ => format!("Check that their agents run, and open TCP port {port} in the firewalls."),
     };
     Err(format!("this host reaches no server on TCP port {port}:{}\n{advice}", failures.concat()))
 }

@@ -21,6 +21,7 @@ pub struct Own {
     pub dns: Option<SocketAddr>,
     /// The port that only the resolver of the host asks.
     pub host_port: Option<u16>,
+    pub advertise: Option<IpAddr>,
     pub advertise_wan: Option<IpAddr>,
     pub wants_https: bool,
 }
@@ -44,7 +45,7 @@ const HTTPS: &str = "
 
 const TRANSLATION: &str = "\
 # DNS in other datacenters returns that address only on agents with the following setting. Without it, they return
-# the local address of this host, which may belong to another machine there.
+# the local address of this host, which they may not reach.
 # translate_wan_addrs = true
 ";
 
@@ -77,6 +78,9 @@ pub fn config(own: &Own, joined: &Joined, layout: &Layout) -> String {
     let client = own
         .client
         .map(|address| format!("# The address for DNS and the HTTP API.\nclient_addr = \"{address}\"\n"));
+    let advertise = own.advertise.map(|address| {
+        format!("# The address that other agents use instead, which forwards their ports to this host.\nadvertise_addr = \"{address}\"\n")
+    });
     let advertise_wan = own.advertise_wan.map(|address| {
         format!("# The address at which other datacenters reach this server.\nadvertise_addr_wan = \"{address}\"\n{TRANSLATION}")
     });
@@ -103,7 +107,7 @@ server     = {is_server}
 # All hosts need the same values here. `alt_domain` adds a second domain.
 primary_datacenter = {primary}
 domain             = {domain}
-{data}{bind}{advertise_wan}{client}
+{data}{bind}{advertise}{advertise_wan}{client}
 # The servers at the time of the setup. The agent also remembers all members that it has seen.
 retry_join         = {servers}
 rejoin_after_leave = true
@@ -138,6 +142,7 @@ lictor {{
         datacenter = quoted(&joined.datacenter),
         primary = quoted(&joined.primary_datacenter),
         domain = quoted(&joined.domain),
+        advertise = advertise.unwrap_or_default(),
         advertise_wan = advertise_wan.unwrap_or_default(),
         bind = bind.unwrap_or_default(),
         client = client.unwrap_or_default(),

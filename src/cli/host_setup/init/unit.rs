@@ -25,17 +25,19 @@ const HEADING: &str =
 const EXAMPLE: &str = include_str!("lictor.service");
 const UNITS_PATH: &str = "/etc/systemd/system";
 /// The names and the texts of the units beside that of the agent.
-const FURTHER_UNITS: [(&str, &str); 4] = [
+const FURTHER_UNITS: [(&str, &str); 5] = [
     ("lictor-sidecar@.service", include_str!("lictor-sidecar@.service")),
     ("lictor-shutdown.service", include_str!("lictor-shutdown.service")),
     ("lictor-stop-last.service", include_str!("lictor-stop-last.service")),
+    ("lictor-wait-lookup.service", include_str!("lictor-wait-lookup.service")),
     ("lictor-wait-online.service", include_str!("lictor-wait-online.service")),
 ];
 /// The settings that an operator's unit needs, each with its section, and the start of its line in the example.
-const NEEDED: [(&str, &str); 10] = [
+const NEEDED: [(&str, &str); 11] = [
     ("Unit", "StartLimitIntervalSec=0"),
     ("Unit", "Wants=lictor-shutdown"),
     ("Unit", "Wants=lictor-stop-last"),
+    ("Unit", "Wants=lictor-wait-lookup"),
     ("Service", "KillMode="),
     ("Service", "CPUWeight="),
     ("Service", "MemoryLow="),
@@ -66,6 +68,16 @@ pub async fn running_user() -> Option<u32> {
 /// Returns the values of properties of the unit, one in each line. Commas separate their names.
 pub async fn show(properties: &str) -> String {
     systemctl(&["show", "--property", properties, "--value", NAME]).await.unwrap_or_default()
+}
+
+/// Returns the units that start before the agent, although they wait until names can be looked up.
+pub async fn late_predecessors() -> Vec<String> {
+    let predecessors = show("After").await;
+    let late = systemctl(&["show", "--property", "Before", "--value", "nss-lookup.target"])
+        .await
+        .unwrap_or_default();
+    let is_late = |name: &&str| late.split_whitespace().any(|other| other == *name);
+    predecessors.split_whitespace().filter(is_late).map(String::from).collect()
 }
 
 /// Returns the files that [`write`] can create.
@@ -166,7 +178,7 @@ pub async fn stop() -> Result<(), String> {
         systemctl(&["disable", "--now", NAME]).await?;
     }
     // These units stop last, because systemd starts them again when it restarts an agent that has left.
-    systemctl(&["stop", "lictor-shutdown.*", "lictor-stop-last.*", "lictor-wait-online.*"]).await.map(drop)
+    systemctl(&["stop", "lictor-shutdown.*", "lictor-stop-last.*", "lictor-wait-*"]).await.map(drop)
 }
 
 /// Removes the files that [`write`] has created.

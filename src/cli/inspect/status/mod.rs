@@ -64,10 +64,11 @@ pub async fn status(client: Client, arguments: Arguments) -> Outcome {
         Some(time) => wait(&client, &arguments, time).await,
         None => read(&client).await,
     };
-    let status = match result {
+    let mut status = match result {
         Ok(status) => status,
         Err(error) => return diagnose(&client, error, &arguments.output).await,
     };
+    status.problems.extend(note_on_unit(&client).await);
     if status.nodes.total == 0 {
         client.show_token_hint();
     }
@@ -118,15 +119,27 @@ async fn wait(client: &Client, arguments: &Arguments, time: Duration) -> Result<
     last
 }
 
-/// Returns what keeps the agent of this host from starting, if the command has asked that agent.
-async fn problem_of_own_agent(client: &Client) -> Option<Problem> {
+/// Returns whether the command asks the agent that systemd runs on this host.
+fn asks_unit(client: &Client) -> bool {
     let address_of_unit = match init::layout::Layout::find() {
         Some((layout, host)) => (layout.data.as_os_str() == SYSTEM_DATA).then_some(host.http_addr),
         None => Some("127.0.0.1:8500".into()),
     };
-    let is_unit = address_of_unit.is_some_and(|address| client.address() == format!("http://{address}"));
-    if is_unit
+    address_of_unit.is_some_and(|address| client.address() == format!("http://{address}"))
         && unit::has_systemd()
+}
+
+/// Returns a note if the unit of the asked agent starts after a VPN or a similar unit.
+async fn note_on_unit(client: &Client) -> Option<Problem> {
+    let names = if asks_unit(client) { unit::late_predecessors().await } else { Vec::new() };
+    let row = Code::UnitStartsLate.row();
+    let text = format!("{} (After={}); {}", row.summary, names.join(" "), row.advice);
+    (!names.is_empty()).then(|| Problem::new(Code::UnitStartsLate, &text))
+}
+
+/// Returns what keeps the agent of this host from starting, if the command has asked that agent.
+async fn problem_of_own_agent(client: &Client) -> Option<Problem> {
+    if asks_unit(client)
         && let Some(failure) = journal::start_failure().await
     {
         return Some(Problem::new(Code::UnitFails, &failure));
