@@ -16,6 +16,8 @@ pub enum Kind {
     Https,
     /// Like `Static`, with SSH and a trust store. apt can install nginx, Redis and HAProxy from the disk.
     Production,
+    /// Like `Static`, with WireGuard and ufw. Neither is enabled.
+    Networks,
     Resolved,
     /// Like `Resolved`, with an SSH client and a trust store.
     Laptop,
@@ -52,6 +54,7 @@ impl Kind {
             Kind::Needrestart => Some("needrestart"),
             Kind::Https => Some("https"),
             Kind::Production => Some("production"),
+            Kind::Networks => Some("networks"),
             Kind::Laptop => Some("laptop"),
             Kind::CloudInit => Some("cloud-init"),
             Kind::Dnsmasq => Some("dnsmasq"),
@@ -69,6 +72,7 @@ impl Kind {
         match self {
             Kind::Static | Kind::Dnsmasq | Kind::Ssh | Kind::CloudInit | Kind::Needrestart => "true",
             Kind::Https | Kind::Production | Kind::Dhclient | Kind::Resolvconf | Kind::Openresolv => "true",
+            Kind::Networks => "true",
             Kind::Resolved | Kind::Laptop | Kind::ResolvedWithoutStub => "networkctl reconfigure eth0",
             Kind::Dhcpcd => "dhcpcd -n eth0",
             Kind::NetworkManager | Kind::NetworkManagerWithDnsmasq => "nmcli connection up eth0",
@@ -79,7 +83,13 @@ impl Kind {
     pub fn setup(self, number: u8) -> String {
         let own = match self {
             Kind::CloudInit => return format!("{}\n{CLOUD_INIT}", Kind::Static.setup(number)),
-            Kind::Static | Kind::Dnsmasq | Kind::Ssh | Kind::Needrestart | Kind::Https | Kind::Production => {
+            Kind::Static
+            | Kind::Dnsmasq
+            | Kind::Ssh
+            | Kind::Needrestart
+            | Kind::Https
+            | Kind::Production
+            | Kind::Networks => {
                 format!(
                     "{NETWORKD}\necho Address=10.98.0.{number}/24 >>etc/systemd/network/eth0.network
                  echo nameserver 10.98.0.254 >etc/resolv.conf"

@@ -6,6 +6,7 @@ mod kind;
 mod lab;
 mod mistakes;
 mod neighbours;
+mod networks;
 mod no_harm;
 mod packages;
 mod production;
@@ -192,7 +193,10 @@ fn every_kind_of_host_keeps_working_after_init() {
         on_all(&mut hosts, |host| host.power_off());
         hosts.iter_mut().for_each(Host::boot_without_link);
         on_all(&hosts, |host| host.wait_for("systemctl show -p StatusText lictor", "waits for an address"));
-        assert_fails(&hosts[0].type_line("sudo lictor status", ""), &["agent_waits", "eth0 has no address"]);
+        assert_fails(
+            &hosts[0].type_line("sudo lictor status", ""),
+            &["address_lost", "is missing on the interface eth0"],
+        );
         hosts.iter().for_each(|host| host.set_link(true));
         wait_until_well(&hosts, 104, "192.0.2.2");
         on_all(&hosts, |host| assert!(!host.journal().contains("ordering cycle"), "{}", host.name));

@@ -66,7 +66,8 @@ fn upgrade_keeps_the_own_name_and_the_address_for_containers() {
         let check = |host: &Host| {
             host.wait_for(as_container, "10.98.0.");
             wait_for_own_view(host);
-            assert!(!host.sh(own_addresses).success().contains("169.254"), "{}", host.name);
+            assert!(!host.sh(own_addresses).success().contains("169.254.86.53"), "{}", host.name);
+            assert!(!host.sh("ip address").success().contains("192.0.0.8"), "{}", host.name);
             assert!(host.sh("lictor init -format json").success().contains("\"Changed\": false"));
         };
         on_all(&hosts, check);
@@ -92,6 +93,8 @@ ExecStop=sh /root/stop
 [Install]
 WantedBy=multi-user.target
 END
+sed '/ExecStop/d; s/network-online/nss-lookup/; s/first/after-lookup/' /etc/systemd/system/app.service >/etc/systemd/system/early.service
+systemctl enable early
 echo 'service { name = "app" port = 1 connect { sidecar_service { proxy {
     upstreams = [{ destination_name = "web", local_bind_port = 9000 }] } } } }' >/etc/lictor.d/app.hcl
 lictor reload; systemctl enable --now app lictor-sidecar@app"#;
@@ -141,6 +144,7 @@ fn agent_and_sidecars_stop_after_other_units_without_an_ordering_cycle() {
             if drop_in.is_empty() && !has_socket {
                 ash.wait_for("cat /run/first", "10.98.0.1");
             }
+            ash.wait_for("cat /run/after-lookup", "10.98.0.1");
         }
         ash.sh("systemctl is-active late.socket").success();
         let journal = ash.journal();
@@ -149,7 +153,7 @@ fn agent_and_sidecars_stop_after_other_units_without_an_ordering_cycle() {
 }
 
 #[test]
-fn boot_without_a_network_goes_on_when_the_agent_gives_up() {
+fn boot_without_a_network_goes_on() {
     Lab::run(|lab| {
         let mut oak = lab.add("oak", Kind::Static, 1);
         oak.boot();

@@ -225,7 +225,7 @@ fn init_and_status_test_the_way_that_programs_take() {
                 &format!("nsenter --net=/run/netns/box unshare -m sh -ec '{lookups}'"),
                 "192.0.2.9",
             );
-            host.sh("! getent ahosts $(hostname) | grep 169.254").success();
+            host.sh("! getent ahosts $(hostname) | grep 169.254.86.53").success();
             host.sh("lictor dns install -containers -undo; getent hosts oak.node.consul").success();
             assert_eq!(host.sh("xargs </etc/docker/daemon.json").success(), "{ debug: true }\n");
         });
