@@ -386,7 +386,7 @@ impl Agent {
     pub fn ready(&self) -> impl Future<Output = ()> + use<> {
         let mut ready = self.shared.cluster.ready();
         let serves = self.shared.serves.clone();
-        // The address may come from a unit that waits for this agent.
+        // Without its address, the agent finds no leader, and the unit of a tunnel may wait until the agent is ready.
         let time_limit = if self.shared.lacks_address { Duration::ZERO } else { READY_TIMEOUT };
         async move {
             drop(tokio::time::timeout(time_limit, ready.wait_for(|ready| *ready)).await);

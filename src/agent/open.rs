@@ -89,7 +89,7 @@ pub async fn open_cluster(
             log_bytes_max: LOG_BYTES_MAX[usize::from(state_dir.is_none())],
             folder: state_dir.map(|folder| folder.join("raft")),
             free_bytes_min: settings.free_bytes_min,
-            // An only server would lead, and write that all the hosts that it cannot reach have failed.
+            // A single server would elect itself, and then mark all hosts as failed, because it reaches none.
             has_elections: !settings.lacks_address,
         },
         mass_failure: settings.mass_failure,

@@ -38,7 +38,7 @@ pub fn read(top: &mut Fields, flags: &Flags) -> OwnAddresses {
     if !flags.lacks_address {
         return addresses;
     }
-    // Nothing leaves the host from loopback. Other programs may use the same ports on 127.0.0.1.
+    // No packet leaves the host from loopback. This avoids 127.0.0.1, where other programs may use the same ports.
     let loopback = match addresses.bind {
         IpAddr::V4(missing) => Ipv4Addr::from_bits(127 << 24 | missing.to_bits() & 0xff_ffff).into(),
         IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),

@@ -77,13 +77,14 @@ pub enum HostAction {
     ConnectBack(ConnectBack),
 }
 
+/// The request of a new host that a server tests whether it can reach that host.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ConnectBack {
     pub token: Secret,
     /// The address that the host advertises, and the TCP ports that it needs there.
     pub address: IpAddr,
     pub ports: Vec<u16>,
-    /// What the host sends on each connection, so that no other one can answer in its place.
+    /// A random number that the host sends on each connection, so that no other host can answer in its place.
     pub nonce: Uuid,
 }
 

@@ -74,7 +74,7 @@ impl Choice {
         (lost_for >= wait && self.may_move_to(ip)).then(|| self.moved_to(ip))
     }
 
-    /// Returns whether the agent may take an address by itself. A public one would expose its ports, and its services.
+    /// Returns whether the agent may move to an address by itself. A move from a private to a public one would expose its ports.
     fn may_move_to(&self, ip: IpAddr) -> bool {
         is_private(ip) || !is_private(self.ip)
     }

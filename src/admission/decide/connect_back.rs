@@ -29,7 +29,7 @@ const PORTS: [u16; 3] = [8300, 8301, 8302];
 
 /// Checks a request. `now` is in nanoseconds since 1970.
 pub fn check(catalog: &Catalog, request: &ConnectBack, own: &OwnListeners, now: u64) -> Result<(), Refusal> {
-    // A failed test takes the join back, so it is needed only while that is possible.
+    // A host that fails the test withdraws its join, so only a host that can still withdraw needs the test.
     if !matches!(join::withdraw(catalog, &request.token, now), Ok(Some(_))) {
         return Err(Refusal::NoNewHost);
     }

@@ -39,7 +39,7 @@ pub struct Admissions {
     pub(crate) context: Arc<Context>,
     pub(crate) server: Arc<Server>,
     attempts: Mutex<Attempts>,
-    /// The remaining tests of new hosts.
+    /// Limits how often this server connects back to new hosts.
     pub(super) tests: Mutex<Bucket>,
 }
 

@@ -1,4 +1,4 @@
-//! Connects to a new host, so that `lictor init` learns whether others can reach it. The server sends nothing there.
+//! Connects to a new host, so that `lictor init` learns whether others can reach it. The server only reads.
 
 use std::{
     io::{self, ErrorKind},

@@ -25,6 +25,7 @@ use lictor_raft::Raft;
 #[derive(Default)]
 struct Unreachable(BTreeMap<Key, Returns>);
 
+/// How often a member has returned since it last responded, and when it did so last.
 struct Returns {
     count: usize,
     last: Instant,

@@ -152,7 +152,7 @@ pub async fn maint(client: Client, arguments: Maint) -> Outcome {
     }
     if disable && is_shutting_down(&client).await {
         return Err(Failure::new(
-            "This host has announced its shutdown, so it stays out of DNS until you restart its agent. If it has started without its address instead, it returns with that address",
+            "This host has announced its shutdown, so it stays out of DNS until you restart its agent. A host that lacks its address also stays out, until the address arrives",
         ));
     }
     if wait {

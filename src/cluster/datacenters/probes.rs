@@ -78,7 +78,7 @@ async fn update_contact(datacenters: &Datacenters, name: &Text, is_primary: bool
     let mut result = Err(ProbeError::NoServers);
     if let Ok(datacenter) = datacenters.find(name) {
         let has_failed = datacenter.has_failed_request();
-        // Only a probe ends the doubt. Gossip may not have noticed a loss yet, and it keeps reviving a server behind NAT.
+        // After a failed probe, only a successful one counts, because gossip keeps listing a server behind NAT as alive again.
         let has_failed_probe = lock(&datacenters.outages).has_failed(name);
         let is_in_doubt = has_failed || !datacenter.is_alive() || has_failed_probe;
         result = if is_primary || is_in_doubt { probe(&datacenter).await } else { Ok(()) };

@@ -11,6 +11,7 @@ pub(crate) struct Expander {
     interfaces: LazyCell<Result<Vec<Interface>, String>>,
     /// Whether the configuration may be for another host, which has other interfaces.
     is_for_any_host: bool,
+    /// The result of `GetAgentIP`. Only a running invited agent has it.
     own_address: Option<IpAddr>,
 }
 

@@ -40,7 +40,7 @@ pub struct Flags {
     /// Whether to check only the files, for `lictor validate`. Required keys may then be missing.
     #[arg(skip)]
     pub validate: bool,
-    /// The address of an invited agent on its host. It is the agent's choice unless a key has one.
+    /// The address on which an invited agent listens: that in `bind_addr`, or else the one that it has chosen.
     #[arg(skip)]
     pub own_address: Option<IpAddr>,
     /// Whether the host lacks that address now. The agent then listens on loopback instead.

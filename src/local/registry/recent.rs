@@ -99,6 +99,7 @@ impl Local {
         resumed
     }
 
+    /// Records that the host shuts down, and takes all its instances out of DNS.
     pub fn begin_shutdown(&mut self) {
         self.is_shutting_down = true;
         self.withdraw_all();
@@ -111,7 +112,7 @@ impl Local {
             name: "Host Shutdown".into(),
             kind: "maintenance".into(),
             status: Status::Critical,
-            notes: "The host has shut down, or has started without its address. Its instances return when its agent has one.".into(),
+            notes: "The host has shut down, or has started without its address. Its instances return when its agent runs with its address.".into(),
             ..Check::default()
         };
         self.put_record(check, None, Source::Shutdown);

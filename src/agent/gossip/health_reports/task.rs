@@ -46,7 +46,7 @@ pub async fn run(
         former = report.failures();
         to_save.send_replace(former.as_ref().map(|report| report.to_string().into()));
     }
-    // An agent that starts without its address is in an outage already. Its own answers need the report at once.
+    // An earlier report makes the sender skip its usual delay, so that DNS omits the instances of this host at once.
     if lacks_address {
         former.get_or_insert_with(|| HealthReport::new(node_id, [], false));
     }

@@ -341,7 +341,7 @@ async fn find_address(setup: &mut Setup) -> Result<(), String> {
     let is_chosen =
         setup.consul.as_ref().is_none_or(|consul| consul.config().address_source == AddressSource::Chosen);
     setup.address = (bind.is_none() && is_chosen).then(|| reach::choose_address(server)).transpose()?;
-    // With only `advertise_addr`, the agent would listen on all addresses. A forwarded port needs a fixed one anyway.
+    // `-advertise` also sets `bind_addr`, because with only `advertise_addr` the agent would listen on all addresses.
     let chosen = setup.address.as_ref().map(|choice| choice.ip);
     if let Some((advertised, own)) = setup.own.advertise.zip(bind.or(chosen)) {
         reach::check_advertise(advertised, own)?;
@@ -351,7 +351,7 @@ async fn find_address(setup: &mut Setup) -> Result<(), String> {
 }
 
 /// Writes the files of a new host, and checks that it reaches the gossip of its servers. If this command starts the agent, it
-/// knows its ports, and also checks the way back.
+/// also checks that a server can connect back. Otherwise the agent may later get other ports from its flags.
 async fn create(setup: &Setup, before: &Before, starts_agent: bool) -> Result<(), String> {
     let joined = setup.create(before).await?;
     let members = if joined.role == HostRole::Datacenter { &joined.primary_servers } else { &joined.servers };

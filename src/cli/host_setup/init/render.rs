@@ -79,7 +79,7 @@ pub fn config(own: &Own, joined: &Joined, layout: &Layout) -> String {
         .client
         .map(|address| format!("# The address for DNS and the HTTP API.\nclient_addr = \"{address}\"\n"));
     let advertise = own.advertise.map(|address| {
-        format!("# The address that other agents use instead, which forwards their ports to this host.\nadvertise_addr = \"{address}\"\n")
+        format!("# The address at which other agents reach this host through NAT.\nadvertise_addr = \"{address}\"\n")
     });
     let advertise_wan = own.advertise_wan.map(|address| {
         format!("# The address at which other datacenters reach this server.\nadvertise_addr_wan = \"{address}\"\n{TRANSLATION}")
