@@ -1,10 +1,16 @@
 //! Decides whether a server connects to a host at its request. A host must not be able to explore the network of the servers.
 
-use std::net::IpAddr;
+use std::{
+    net::IpAddr,
+    time::{Duration, Instant},
+};
 
 use super::join;
 use lictor_catalog::Catalog;
-use lictor_io::net::is_link_local;
+use lictor_io::{
+    net::is_link_local,
+    rate::{Bucket, Rate},
+};
 use lictor_rpc::ConnectBack;
 
 /// Where the server itself listens.
@@ -22,6 +28,25 @@ pub enum Refusal {
     Address(IpAddr),
     #[error("a server connects only to the ports of RPC and gossip")]
     Ports,
+    #[error("this server is testing too many hosts")]
+    Busy,
+}
+
+/// Limits how often a server connects to new hosts.
+#[derive(Default)]
+pub struct TestRate(Bucket);
+
+impl TestRate {
+    /// Rate of tests for all hosts together. Further hosts join without a test.
+    const RATE: Rate = Rate { per_sec: 2.0, burst: 20.0 };
+
+    /// Counts a test that is about to start.
+    pub fn admit(&mut self, now: Instant) -> Result<(), Refusal> {
+        match self.0.admit(Self::RATE, Duration::ZERO, now) {
+            Some(_) => Ok(()),
+            None => Err(Refusal::Busy),
+        }
+    }
 }
 
 /// The default ports of RPC and gossip.

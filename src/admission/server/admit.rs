@@ -16,6 +16,7 @@ use crate::{
     context::{Context, PrimaryUnreachable},
     decide::{
         attempts::Attempts,
+        connect_back::TestRate,
         https,
         join::{self, Candidate, JoinError, Situation},
         place::Position,
@@ -28,7 +29,7 @@ use lictor_catalog::{
 };
 use lictor_cluster::{Consistency, Place, Sender, Server, WriteError, now, unix_nanos};
 use lictor_gossip::PoolEnded;
-use lictor_io::{clock, mutex::lock, random, rate::Bucket, task::spawn_blocking};
+use lictor_io::{clock, mutex::lock, random, task::spawn_blocking};
 use lictor_rpc::{
     HostAction, HostOrigin, HostRequest, HostResponse, HostValidity, Inquiry, Joined, RequestId, Wait,
     ask_any,
@@ -39,8 +40,7 @@ pub struct Admissions {
     pub(crate) context: Arc<Context>,
     pub(crate) server: Arc<Server>,
     attempts: Mutex<Attempts>,
-    /// Limits how often this server connects back to new hosts.
-    pub(super) tests: Mutex<Bucket>,
+    pub(super) tests: Mutex<TestRate>,
 }
 
 /// Why a server has no response for a host. Another attempt may succeed, and this one may have had an effect.

@@ -17,12 +17,9 @@ use lictor_cluster::now;
 use lictor_io::{
     mutex::lock,
     net::{Stream, reason},
-    rate::Rate,
 };
 use lictor_rpc::{ConnectBack, ConnectedBack, HostResponse};
 
-/// Rate of tests for all hosts together. Further hosts join without a test.
-const TESTS: Rate = Rate { per_sec: 2.0, burst: 20.0 };
 /// Time limit for a connection, and again for its first bytes. A lost packet is sent again within it.
 const STEP_TIME: Duration = Duration::from_secs(3);
 
@@ -32,11 +29,9 @@ impl Admissions {
         let identity = self.context.cluster.identity();
         let ports = [identity.server_port, identity.serf_lan_port].into_iter().chain(identity.serf_wan_port);
         let own = OwnListeners { address: self.context.pool.local().ip(), ports: ports.collect() };
-        if let Err(refusal) = check(&self.server.raft().catalog(), request, &own, now_or_latest()) {
+        let checked = check(&self.server.raft().catalog(), request, &own, now_or_latest());
+        if let Err(refusal) = checked.and_then(|()| lock(&self.tests).admit(now())) {
             return HostResponse::Deferred(refusal.to_string());
-        }
-        if lock(&self.tests).admit(TESTS, Duration::ZERO, now()).is_none() {
-            return HostResponse::Deferred("this server is testing too many hosts".into());
         }
 
         let from = self.context.local_address();

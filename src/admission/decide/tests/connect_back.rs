@@ -1,7 +1,9 @@
 //! Tests of the addresses and ports to which a server connects for a new host.
 
+use std::time::{Duration, Instant};
+
 use super::{NOW, hosts, id, secret};
-use crate::decide::connect_back::{OwnListeners, check};
+use crate::decide::connect_back::{OwnListeners, Refusal, TestRate, check};
 use lictor_rpc::ConnectBack;
 
 #[test]
@@ -33,5 +35,17 @@ fn server_connects_only_to_the_ports_of_lictor_for_a_new_host() {
         let own = OwnListeners { address: own.parse().unwrap(), ports: vec![9300, 9301] };
         let found = check(&hosts(), &request, &own, NOW + minutes * 60_000_000_000);
         assert_eq!(format!("{found:?}"), expected, "{host} asks for {address} {ports:?}");
+    }
+}
+
+#[test]
+fn server_tests_twenty_hosts_at_once_and_then_two_per_second() {
+    let start = Instant::now();
+    let mut rate = TestRate::default();
+    for (secs, expected) in [(0, 20), (1, 2), (4, 6), (3600, 20)] {
+        let now = start + Duration::from_secs(secs);
+        let admitted = (0..5000).filter(|_| rate.admit(now).is_ok()).count();
+        assert_eq!(admitted, expected, "after {secs} s");
+        assert_eq!(rate.admit(now), Err(Refusal::Busy));
     }
 }
