@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Latencies, Sim, nodes};
-use crate::{Status, Timing};
+use crate::{Settings, Status, Timing, wire::item::ITEM_BYTES_MAX};
 
 fn known(name: &str, status: Status) -> impl Fn(&crate::Members) -> bool + use<> {
     let name = name.to_owned();
@@ -144,4 +144,32 @@ fn simultaneous_events_reach_all_members() {
     }
     sim.run(Duration::from_secs(10));
     assert!(sim.nodes.iter().all(|node| node.events.len() == 60));
+}
+
+#[test]
+fn full_packets_fit_the_mtu_of_a_tunnel() {
+    // Encryption, UDP and IPv6 need 96 bytes.
+    const PACKET_BYTES_MAX: usize = 1280 - 96;
+    let mut sim = Sim::pool(10, 92, Timing::lan());
+    for number in 0..100 {
+        let name = format!("job-{number}");
+        sim.with(0, |machine, now| machine.fire(name.as_str().into(), vec![7; number], now)).unwrap();
+    }
+    sim.run(Duration::from_secs(30));
+    assert!(sim.nodes.iter().all(|node| node.events.len() == 100));
+    let largest = sim.nodes.iter().map(|node| node.packet_bytes_max).max().unwrap();
+    assert!((1000..=PACKET_BYTES_MAX).contains(&largest), "the largest packet has {largest} bytes");
+}
+
+#[test]
+fn largest_event_reaches_all_members() {
+    let mut sim = Sim::pool(10, 93, Timing::lan());
+    let at = sim.add();
+    sim.start_with(at, Settings { event_bytes_max: usize::MAX, ..sim.settings(at) });
+    sim.join(at, 0);
+    sim.run(Duration::from_secs(2));
+    let payload = vec![7; ITEM_BYTES_MAX - 65];
+    sim.with(at, |machine, now| machine.fire("x".into(), payload, now)).unwrap();
+    sim.run(Duration::from_secs(1));
+    assert!(sim.nodes.iter().all(|node| node.events.len() == 1));
 }

@@ -112,6 +112,8 @@ pub struct Node {
     pub saved_state: SavedState,
     pub packets: u64,
     pub packet_bytes: u64,
+    /// Size of the largest packet that the node has sent, before encryption.
+    pub packet_bytes_max: usize,
     pub stream_bytes: u64,
     /// Number of times that a timer woke the process.
     pub wakeups: u64,
@@ -215,6 +217,7 @@ impl Sim {
             saved_state: SavedState::default(),
             packets: 0,
             packet_bytes: 0,
+            packet_bytes_max: 0,
             stream_bytes: 0,
             wakeups: 0,
             received_stream_bytes: 0,

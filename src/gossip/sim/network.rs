@@ -6,7 +6,7 @@ use imbl::ordmap::DiffItem;
 use rand::RngExt;
 
 use super::{Event, PACKET_OVERHEAD, STREAM_OVERHEAD, Sim};
-use crate::{Effect, JournalEntry, PoolEvent, RequestError, Status, wire::packet::Packet};
+use crate::{Effect, JournalEntry, PoolEvent, RequestError, Status};
 
 impl Sim {
     pub(super) fn push(&mut self, at: Instant, event: Event) {
@@ -131,17 +131,9 @@ impl Sim {
                 let node = &mut self.nodes[from];
                 node.packets += 1;
                 node.packet_bytes += bytes.len() as u64 + PACKET_OVERHEAD;
+                node.packet_bytes_max = node.packet_bytes_max.max(bytes.len());
                 assert!(bytes.len() <= 1352, "a packet of {} bytes", bytes.len());
                 let Some(&at) = self.by_address.get(&to) else { return };
-                // Encryption, UDP and IPv6 need 96 bytes. Only an item that fits no packet may exceed the MTU of a tunnel.
-                if bytes.len() + 96 > 1280
-                    && let Some(Ok(packet)) = self.nodes[at]
-                        .machine
-                        .as_ref()
-                        .map(|machine| Packet::decode(&bytes, &machine.own_entry().id))
-                {
-                    assert!(packet.broadcasts.len() == 1, "a packet of {} bytes", bytes.len());
-                }
                 self.nodes[at].messages_to += 1;
                 let lost = self.net.loss > 0.0 && self.random.random_bool(self.net.loss);
                 if lost
