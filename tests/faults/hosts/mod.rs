@@ -301,8 +301,10 @@ fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
         drop(first_server);
         wait_until_well(&hosts, 2, "192.0.2.2");
         for host in &hosts {
-            let unit = host.sh("systemctl show -p StartLimitIntervalUSec -p ExecReload lictor").success();
+            let unit =
+                host.sh("systemctl show -p StartLimitIntervalUSec -p ExecReload -p Wants lictor").success();
             assert!(unit.contains("StartLimitIntervalUSec=0") && unit.contains("validate"), "{unit}");
+            assert!(unit.contains("lictor-wait-lookup.service"), "{unit}");
         }
         assert_eq!(hosts.each_ref().map(ports), ports_before, "an upgrade opens no port");
 
