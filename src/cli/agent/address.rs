@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep};
+use futures_util::FutureExt;
+use tokio::time::{Instant, sleep, timeout};
 
 use lictor_admission::decide::address::{Choice, Network};
 use lictor_cluster::problems::Code;
@@ -31,6 +32,8 @@ pub struct AddressWatch {
 /// Name of the file in the data directory with the last [`Choice`].
 pub const ADDRESS_FILE: &str = "address.json";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest time for which an agent delays the units that need it while its host has no network. They start without one after that.
+pub const BOOT_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Addresses for documentation, which only a default route covers. Nothing is sent to them.
 const INTERNET: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
@@ -85,6 +88,22 @@ impl AddressWatch {
             job.escalate();
             sleep(if current.is_some() { CHECK_INTERVAL } else { QUICK }).await;
         }
+    }
+
+    /// Returns a future that ends once an agent without its address should let the boot continue.
+    ///
+    /// Later units need the network for the addresses that they look up. But the unit of a tunnel is itself one of them, so this
+    /// waits only for a first address, or for a network card.
+    pub fn network_is_up(&self) -> impl Future<Output = ()> + use<> {
+        let chosen = self.choice.as_ref().filter(|_| self.source == AddressSource::Chosen);
+        let interface = chosen.map(|choice| choice.interface.clone());
+        let is_card = |interface: &str| InterfaceKind::of(interface) == InterfaceKind::Hardware;
+        let wait = async move {
+            while own_addresses().is_empty() || interface.as_deref().is_some_and(is_card) {
+                sleep(QUICK).await;
+            }
+        };
+        timeout(BOOT_DELAY_MAX, wait).map(drop)
     }
 
     fn choose(&mut self) -> Result<IpAddr, String> {

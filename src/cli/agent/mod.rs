@@ -210,6 +210,8 @@ async fn run_agent(
     let own_dir = config.data_dir.clone().unwrap_or_default();
     let mut address = AddressWatch::new(config, &own_dir);
     let own_address = if flags.lacks_address { None } else { flags.own_address };
+    let mut network = pin!(address.network_is_up());
+    let mut awaits_network = flags.lacks_address;
     let mut config_files = config.auto_reload.then(|| ConfigFiles::new(flags.clone(), config.files.clone()));
     let (new_watches, mut reloaded_watches) = watch::channel(config.watches.clone());
     let (new_warnings, warnings) = watch::channel(Vec::new());
@@ -271,6 +273,12 @@ async fn run_agent(
                     report(first_steps(config, *http));
                 }
                 notify::store_sockets(&kept_sockets);
+                if !awaits_network {
+                    notify::ready();
+                }
+            }
+            () = &mut network, if is_ready && awaits_network => {
+                awaits_network = false;
                 notify::ready();
             }
             () = next_tick(&mut watchdog), if is_ready => notify::alive(),

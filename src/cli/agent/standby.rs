@@ -5,7 +5,11 @@ use std::{net::IpAddr, path::Path, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
-use super::{address::AddressWatch, last_config::StartConfig, notify};
+use super::{
+    address::{AddressWatch, BOOT_DELAY_MAX},
+    last_config::StartConfig,
+    notify,
+};
 use crate::{
     failure::Failure,
     host_setup::init::{layout::STANDBY_FILE, servers::Servers},
@@ -21,8 +25,6 @@ use lictor_io::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Longest time for which an agent that has never had an address delays the units that need it. They start without it after that.
-const BOOT_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// Waits until the agent may start, and puts the address that it has chosen into the flags. Returns the configuration
 /// to start with, or `None` if a signal ends the process.

@@ -153,7 +153,7 @@ fn agent_and_sidecars_stop_after_other_units_without_an_ordering_cycle() {
 }
 
 #[test]
-fn boot_without_a_network_goes_on() {
+fn boot_without_a_network_goes_on_when_the_agent_gives_up() {
     Lab::run(|lab| {
         let mut oak = lab.add("oak", Kind::Static, 1);
         oak.boot();
