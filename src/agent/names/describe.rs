@@ -80,11 +80,11 @@ pub fn unanswered(suspect: &Suspect, reason: &str, domain: &str, reader: &View) 
         hosts(&suspect.hosts, reader),
         if has_reason { reason } else { "run `lictor explain` for the reason" }
     );
-    match EmptyName::of(&suspect.name).filter(|_| may_read_query(&suspect.name, reader)) {
-        Some(name) => format!(
+    match EmptyName::of(&suspect.name) {
+        Some(name) if may_read_query(&suspect.name, reader) => format!(
             "{text}; if that is intended, run `lictor services may-be-empty {name}` as an administrator"
         ),
-        None => text,
+        _ => text,
     }
 }
 

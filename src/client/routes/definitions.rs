@@ -10,9 +10,6 @@ use lictor_local::InstanceState;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Definitions {
-    /// Lets a command find out whether it runs on the host of the agent.
-    #[serde(rename = "BootID")]
-    pub boot_id: String,
     /// The directories with the configuration of the agent.
     pub directories: Vec<PathBuf>,
     pub instances: Vec<DefinedInstance>,

@@ -88,6 +88,9 @@ fn other_definitions_are_neither_replaced_nor_removed() {
         assert_fails(&fir, &format!("remove {name}"), &[place]);
     }
 
+    let remote = format!("add api 8080 -http-addr={}:8500 -token={}", oak.address, oak.token("admin"));
+    assert_fails(&fir, &remote, &["runs on another host"]);
+
     // The agent has not loaded this definition yet.
     fir.folder.write("early.hcl", r#"service { name = "api" port = 1 }"#);
     assert_fails(&fir, "add api 8080", &["early.hcl", "was undone"]);

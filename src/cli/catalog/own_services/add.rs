@@ -133,7 +133,8 @@ impl Add {
             Some(path) => format!("http     = {}", quote(&format!("http://{checked}{path}"))),
             None => format!("tcp      = \"{checked}\""),
         };
-        let (name, port) = (quote(&self.name), self.port);
+        let name = quote(&self.name);
+        let port = self.port;
         format!(
             "{MARK}\nservice {{\n  name = {name}\n  port = {port}\n{tags}\n  check {{\n    {target}\n    interval = \"10s\"\n  }}\n}}\n"
         )

@@ -9,7 +9,7 @@ use crate::{
     output::print_error,
 };
 use lictor_client::{ClientError, Request, routes::Definitions};
-use lictor_io::{atomic_file, host};
+use lictor_io::atomic_file;
 
 /// The first line of such a file.
 pub const MARK: &str = "# Written by `lictor services add`, which replaces it; `remove` deletes it. Delete this line before you edit it.";
@@ -23,11 +23,6 @@ pub struct ServiceFile {
 impl ServiceFile {
     /// Finds the file of a service in the directories of the agent. A new one belongs into the first.
     pub fn find(definitions: &Definitions, name: &str) -> Result<ServiceFile, Failure> {
-        if !definitions.boot_id.is_empty() && definitions.boot_id != host::boot_id() {
-            return Err(Failure::new(
-                "Error: the agent runs on another host; run this command there, because it changes a file",
-            ));
-        }
         let file_name = format!("service-{}.hcl", name.to_lowercase());
         let paths =
             Vec::from_iter(definitions.directories.iter().map(|directory| directory.join(&file_name)));

@@ -20,6 +20,7 @@ use lictor_client::{
     routes::{DefinedInstance, Definitions, Origin},
 };
 use lictor_dns::{ExplainedInstance, Explanation};
+use lictor_io::net::has_address;
 use lictor_local::InstanceState;
 
 /// What the commands know about the agent of this host.
@@ -57,11 +58,23 @@ pub async fn list(client: Client, output: OutputFormat) -> Outcome {
 }
 
 impl Host {
+    /// Fails for the agent of another host, whose files this command cannot change.
     async fn read(client: &Client) -> Result<Host, Failure> {
         let definitions = read_definitions(client).await?;
         let agent = client.agent_info().await.context("Error querying the agent")?;
         let address =
             value_text(&agent["Member"]["Addr"]).parse().context("Error reading the address of the agent")?;
+        // A host behind NAT lacks the address that it advertises.
+        let is_here = match value_text(&agent["DebugConfig"]["BindAddr"]).parse::<IpAddr>() {
+            _ if has_address(address) => true,
+            Ok(bound) if !bound.is_unspecified() => has_address(bound),
+            _ => client.host().is_none_or(|host| ["127.0.0.1", "localhost"].contains(&host)),
+        };
+        if !is_here {
+            return Err(Failure::new(
+                "Error: the agent runs on another host; run this command there, because it changes a file",
+            ));
+        }
         Ok(Host { node: value_text(&agent["Config"]["NodeName"]), address, agent, definitions })
     }
 

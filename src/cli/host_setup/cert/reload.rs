@@ -103,7 +103,8 @@ mod tests {
     #[tokio::test]
     async fn command_waits_for_its_turn_and_runs_only_once() {
         let folder = tempfile::TempDir::new().unwrap();
-        let (runs, progress) = (folder.path().join("runs"), folder.path().join("progress"));
+        let runs = folder.path().join("runs");
+        let progress = folder.path().join("progress");
         let settings =
             Settings { command: Some(format!("echo >>{}", runs.display())), ..Settings::default() };
         for (steps, is_complete, count) in

@@ -7,7 +7,6 @@ use crate::http::{
 };
 use lictor_catalog::acl::Resource;
 use lictor_client::routes::{DefinedInstance, Definitions, Origin};
-use lictor_io::host;
 use lictor_local::Source;
 
 pub const ROUTES: &[Route] =
@@ -36,5 +35,5 @@ async fn definitions(call: Call) -> Outcome {
         });
     }
     let directories = call.api.agent.config_directories();
-    Reply::serialized(&Definitions { boot_id: host::boot_id(), directories, instances })
+    Reply::serialized(&Definitions { directories, instances })
 }

@@ -79,7 +79,7 @@ pub(super) async fn run(context: &Context, watch: &Watch, client: &Client) {
 async fn read_status(client: &Client) -> Result<Status, ClientError> {
     let request = || Request::get("/v1/agent/status").deadline(READ_TIMEOUT);
     let status: Status = client.read(request()).await?;
-    let (services, nodes) = (&status.service_health, &status.nodes);
+    let Status { service_health: services, nodes, .. } = &status;
     if services.failing <= services.items.len() && nodes.failing <= nodes.items.len() {
         return Ok(status);
     }
