@@ -198,6 +198,8 @@ fn every_kind_of_host_keeps_working_after_init() {
             &["address_lost", "is missing on the interface eth0"],
         );
         hosts.iter().for_each(|host| host.set_link(true));
+        // The program has no unit that starts at a boot, and its service has a check.
+        hosts[3].sh(WEB).success();
         wait_until_well(&hosts, 104, "192.0.2.2");
         on_all(&hosts, |host| assert!(!host.journal().contains("ordering cycle"), "{}", host.name));
 
