@@ -223,7 +223,10 @@ fn every_kind_of_host_keeps_working_after_init() {
             let left = host
                 .sh("grep -rls 'Written by `lictor' /etc; pgrep lictor; systemctl is-enabled lictor")
                 .text();
-            assert!(!left.contains("/etc/") && !left.contains("enabled\n"), "{}: {left}", host.name);
+            // A service belongs to the operator, even if a command has written its file.
+            let files = Vec::from_iter(left.lines().filter(|line| line.contains("/etc/")));
+            let kept: &[&str] = if host.name == "ash" { &["/etc/lictor.d/service-web.hcl"] } else { &[] };
+            assert!(files == kept && !left.contains("enabled\n"), "{}: {left}", host.name);
         });
     });
 }
