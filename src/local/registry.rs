@@ -5,7 +5,7 @@
 pub mod change;
 pub mod containers;
 pub mod expired;
-pub(crate) mod health;
+mod health;
 pub mod persisted;
 pub mod recent;
 pub mod sidecars;

@@ -63,8 +63,6 @@ pub struct Facts {
     pub(super) version: Option<String>,
     pub(super) agent_problems: Vec<Problem>,
     pub(super) server_problems: Vec<Problem>,
-    /// The requested number of items in each list.
-    pub(super) limit: usize,
 }
 
 /// Why there is no verdict.
@@ -88,8 +86,8 @@ struct Version {
     lictor_version: String,
 }
 
-/// Number of items in each list, unless a request asks for more. Further ones are only counted.
-pub const ITEMS: usize = 50;
+/// Maximum number of items in each list. Further ones are only counted.
+const ITEMS_MAX: &str = "50";
 /// Maximum number of services whose history is read. The route accepts no more.
 const HISTORIES_MAX: usize = 100;
 /// Timeout of the requests without which there is no verdict.
@@ -110,8 +108,8 @@ impl Facts {
     }
 }
 
-/// Reads the facts. A list of problems that cannot be read becomes an entry that says so. `limit` is the length of the lists.
-pub async fn gather<S: Source>(source: &S, limit: usize) -> Result<Facts, GatherError<S::Error>> {
+/// Reads the facts. A list of problems that cannot be read becomes an entry that says so.
+pub async fn gather<S: Source>(source: &S) -> Result<Facts, GatherError<S::Error>> {
     // Without a datacenter, the other requests wait for a leader, or are refused because there are no tokens yet.
     let has_datacenter = async {
         match read_optional(source, "/v1/status/bootstrap", &[]).await {
@@ -119,7 +117,7 @@ pub async fn gather<S: Source>(source: &S, limit: usize) -> Result<Facts, Gather
             None => Ok(()),
         }
     };
-    let (facts, ()) = tokio::try_join!(read_present(source, limit).map(Ok), has_datacenter)?;
+    let (facts, ()) = tokio::try_join!(read_present(source).map(Ok), has_datacenter)?;
     let mut facts = facts.map_err(GatherError::Unreadable)?;
     let parameters = history_parameters(&facts);
     if !facts.folded.items.is_empty() && !is_cut_off(&facts.pool.members, facts.leader.as_deref()) {
@@ -130,11 +128,10 @@ pub async fn gather<S: Source>(source: &S, limit: usize) -> Result<Facts, Gather
 }
 
 /// Reads all facts but the history, at the same time.
-async fn read_present<S: Source>(source: &S, limit: usize) -> Result<Facts, S::Error> {
-    let items = limit.to_string();
+async fn read_present<S: Source>(source: &S) -> Result<Facts, S::Error> {
     // With `stale`, a client agent answers from its replica if no server responds.
-    let plain = [("stale", ""), ("limit", &items)];
-    let folding = [("stale", ""), ("limit", &items), ("fold", "")];
+    let plain = [("stale", ""), ("limit", ITEMS_MAX)];
+    let folding = [("stale", ""), ("limit", ITEMS_MAX), ("fold", "")];
     let (
         overview,
         folded,
@@ -182,7 +179,6 @@ async fn read_present<S: Source>(source: &S, limit: usize) -> Result<Facts, S::E
         version: version.map(|version| version.lictor_version),
         agent_problems: problems_or_reason::<S>(agent_problems, "this agent"),
         server_problems,
-        limit,
     })
 }
 

@@ -36,8 +36,6 @@ pub enum HandlerError {
     Exited { program: String, code: i32, output: String },
     #[error("{receiver}: {reason}")]
     Request { receiver: String, reason: String },
-    #[error("{receiver}: HTTP status {code}")]
-    Status { receiver: String, code: u16 },
 }
 
 impl HandlerError {
@@ -48,9 +46,7 @@ impl HandlerError {
                 mention_sandbox(format!("{self}: {output}"))
             }
             HandlerError::NotStarted(reason) => mention_sandbox(reason.clone()),
-            HandlerError::TimedOut { .. } | HandlerError::Request { .. } | HandlerError::Status { .. } => {
-                self.to_string()
-            }
+            HandlerError::TimedOut { .. } | HandlerError::Request { .. } => self.to_string(),
         }
     }
 }
@@ -69,10 +65,8 @@ pub async fn run(handler: &Handler, input: Input, trust: &Trust) -> Result<Strin
             let probe = HttpProbe { url, method, header: &header, body: &body, follow_redirects, tls: &tls };
             let failed = |reason| HandlerError::Request { receiver: handler.to_string(), reason };
             let code = probe.deliver(trust, *timeout).await.map_err(failed)?;
-            if !code.is_success() {
-                return Err(HandlerError::Status { receiver: handler.to_string(), code: code.as_u16() });
-            }
-            Ok(format!("HTTP status {}", code.as_u16()))
+            let summary = format!("HTTP status {}", code.as_u16());
+            if code.is_success() { Ok(summary) } else { Err(failed(summary)) }
         }
     }
 }
