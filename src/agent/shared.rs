@@ -29,7 +29,7 @@ use lictor_api::{audit::AuditLog, http};
 use lictor_catalog::Rotation;
 use lictor_check as check;
 use lictor_cluster::Cluster;
-use lictor_config::agent::Reloadable;
+use lictor_config::{ServiceFiles, agent::Reloadable};
 use lictor_dns as dns;
 use lictor_io::{
     clock,
@@ -111,6 +111,7 @@ pub struct LiveSettings {
     pub zones: Arc<Zones>,
     pub http: Arc<ArcSwap<http::Settings>>,
     pub rpc_limits: Arc<ArcSwap<rpc::Limits>>,
+    pub service_files: ArcSwap<ServiceFiles>,
     pub kubernetes: watch::Sender<kubernetes::Clusters>,
     /// What this server has noted about the services of these clusters while it leads.
     pub kubernetes_notes: kubernetes::Notes,
@@ -138,6 +139,7 @@ impl LiveSettings {
         let settings = LiveSettings {
             host_recursors: Arc::new(HostRecursors::new(dns_addrs.to_vec(), dns.clone(), is_invited)),
             dns,
+            service_files: ArcSwap::from_pointee(reloadable.service_files.clone()),
             zones: Arc::default(),
             http: Arc::new(ArcSwap::from_pointee(reloadable.http.clone())),
             rpc_limits: Arc::new(ArcSwap::from_pointee(reloadable.rpc_limits.clone())),
@@ -250,6 +252,7 @@ impl Shared {
             tls,
             node_meta,
             services,
+            service_files,
             checks,
             local,
             telemetry,
@@ -272,6 +275,7 @@ impl Shared {
             self.cluster.tokens().configure(former_tokens).await;
             return Err(error.to_string());
         }
+        self.settings.service_files.store(Arc::new(service_files));
         apply_process_settings()?;
         self.registrations.set_locality(&dns.locality);
         self.tls.replace(tls);

@@ -20,7 +20,7 @@ use super::{
     rpc::{audit::AuditedHandler, handler::RpcHandler},
     shared::Shared,
 };
-use lictor_admission::{Admissions, SEED_FILE, SNAPSHOT_FILE, restore::ORIGINAL_FILE};
+use lictor_admission::{Admissions, SEED_FILE, SNAPSHOT_FILE, restore::ORIGINAL_FILE, services::served};
 use lictor_api::{audit::Prepared, grpc::GrpcServer, http};
 use lictor_cluster::{Identity, problems};
 use lictor_config::agent::PoolSettings;
@@ -176,6 +176,14 @@ impl Shared {
         spawn_until(tasks, stop, zones::watch(self.settings.zones.clone(), dns.clone(), supervisor.clone()));
         let server_tls = identity.server.then(|| tls.clone());
         spawn_until(tasks, stop, certificates::watch(self.tls.clone(), server_tls, supervisor.clone()));
+        if let Some(directory) = self.tls.current().settings().service_certificates.clone() {
+            let registrations = self.registrations.clone();
+            spawn_until(
+                tasks,
+                stop,
+                served::watch(directory, self.cluster.clone(), move || registrations.services()),
+            );
+        }
         spawn_until(tasks, stop, interfaces::watch(dns.clone(), self.cluster.supervisor().clone()));
         spawn_until(tasks, stop, self.settings.host_recursors.clone().watch(supervisor.clone()));
     }

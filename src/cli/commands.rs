@@ -5,7 +5,7 @@ use clap::Subcommand;
 use super::{
     acl::{self, login},
     agent::{self, reload, validate},
-    catalog::{list, maint, services, watch},
+    catalog::{list, maint, may_be_empty, own_services, services, watch},
     client::{WithAgent, WithServers},
     cluster::{event, hosts, invite, keygen, keyring, members, remove, rotate, rtt},
     connect,
@@ -147,7 +147,7 @@ pub enum Command {
     /// Estimates the round-trip time between two nodes
     #[command(after_help = "Example: lictor rtt oak elm")]
     Rtt(WithAgent<rtt::Rtt>),
-    /// Registers and deregisters services
+    /// Adds, lists and removes the services of this host
     #[command(subcommand)]
     Services(Services),
     /// Saves, restores and inspects the state of the servers
@@ -285,12 +285,23 @@ pub enum Usage {
 #[derive(Subcommand)]
 #[expect(clippy::large_enum_variant, reason = "there is only one, for the whole process")]
 pub enum Services {
+    /// Publishes a program of this host: writes its file with a check, and waits until its name answers
+    #[command(after_help = "Example: lictor services add web 8080 -http /health")]
+    Add(WithAgent<own_services::add::Add>),
     /// Deregisters services from the agent, by file or ID
     #[command(after_help = "Example: lictor services deregister -id web1")]
     Deregister(WithAgent<services::Deregister>),
+    /// Lists the services of this host, with their health and where each is defined
+    List(WithAgent<OutputFormat>),
+    /// Declares that a name may have no instance, so that its lookups raise no alarm
+    #[command(after_help = "Example: lictor services may-be-empty blue.web")]
+    MayBeEmpty(WithAgent<may_be_empty::MayBeEmpty>),
     /// Registers services with the agent, from files or flags
     #[command(after_help = "Example: lictor services register -name web -port 80 -tag v2")]
     Register(WithAgent<services::Register>),
+    /// Drains a service of this host, and deletes the file that services add has written
+    #[command(after_help = "Example: lictor services remove web")]
+    Remove(WithAgent<own_services::remove::Remove>),
 }
 
 #[derive(Subcommand)]
@@ -429,6 +440,12 @@ impl Command {
             Command::Prometheus(command) => command.administer(prometheus::prometheus),
             Command::Reload(command) => command.run(reload::reload),
             Command::Rtt(command) => command.run(rtt::rtt),
+            Command::Services(Services::Add(command)) => command.run(own_services::add::add),
+            Command::Services(Services::List(command)) => command.run(own_services::list),
+            Command::Services(Services::MayBeEmpty(command)) => {
+                command.administer(may_be_empty::may_be_empty)
+            }
+            Command::Services(Services::Remove(command)) => command.run(own_services::remove::remove),
             Command::Services(Services::Deregister(command)) => command.run(services::deregister),
             Command::Services(Services::Register(command)) => command.run(services::register),
             Command::Snapshot(Snapshot::Inspect(arguments)) => snapshot::inspect(arguments),

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use crate::backup_settings;
+use crate::{ServiceFiles, backup_settings};
 use lictor_api::{audit, http};
 use lictor_catalog::{Autopilot, Network};
 use lictor_check::{self as check, Definition, ServiceDefinition};
@@ -28,6 +28,7 @@ pub struct Reloadable {
     /// Configured metadata of the node. Each agent adds some keys of its own.
     pub node_meta: Vec<(String, String)>,
     pub services: Vec<ServiceDefinition>,
+    pub service_files: ServiceFiles,
     pub checks: Vec<Definition>,
     pub local: lictor_local::Settings,
     /// Settings of the metrics. A reload changes only the filter.

@@ -37,12 +37,14 @@ use lictor_io::{file_watch::FileStates, net::tls::AutoEncrypt};
 pub use dns::dnssec::read_key;
 pub use input::flags::{Flags, Format, parse_flags};
 pub use input::go_flags::{FlagError, command, is_switch, parse, parse_bool};
+pub use input::hcl_text::quote;
 pub use input::sources::{FileTexts, file_states};
 pub use interfaces::{ip_of, is_this_agent, network_of};
 pub use load::{ConfigErrors, load, load_from, load_services};
 pub use log::Log;
 pub use own_address::AddressSource;
 pub use security::secured_data::UNPROTECTED_KEY;
+pub use services::definitions::ServiceFiles;
 pub use watches::{Handler, Watch, WatchParameters, WatchTarget};
 
 /// The complete configuration of an agent.

@@ -116,6 +116,7 @@ pub fn load_from(flags: &Flags, texts: Option<FileTexts>) -> Result<Config, Conf
     config.agent.mesh.entries = entries.unwrap_or_default();
     let reloadable = &mut config.agent.reloadable;
     reloadable.services = definitions.services.into_iter().map(|(service, _)| service).collect();
+    reloadable.service_files = definitions.files;
     reloadable.checks = definitions.checks.into_iter().map(|(check, _)| check).collect();
     Ok(config)
 }

@@ -83,6 +83,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
             tls: net::tls::Settings::default(),
             node_meta: read_node_meta(&mut top),
             services: Vec::new(),
+            service_files: Default::default(),
             checks: Vec::new(),
             local: lictor_local::Settings {
                 check_update_interval: top

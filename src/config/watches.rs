@@ -297,6 +297,12 @@ fn read_handler(fields: &mut Fields) -> Option<Handler> {
     let http = fields.block("http_handler_config");
     let kind = fields.non_empty_text("handler_type");
     let found = usize::from(args.is_some()) + usize::from(command.is_some());
+    if http.is_some() && found > 0 && kind.as_deref() != Some("http") {
+        let text = format!(
+            "{path}.http_handler_config is not used, because this watch runs a program; to send to the URL instead, set handler_type = \"http\" and delete the program"
+        );
+        fields.warn("http_handler_config", text);
+    }
     match kind.as_deref() {
         Some("http") if found > 0 => error(fields, "Only one watch handler allowed"),
         Some("http") => match http {
@@ -311,6 +317,7 @@ fn read_handler(fields: &mut Fields) -> Option<Handler> {
                     .warn("handler", format!("{path}.handler is deprecated; use args, which needs no shell"));
                 return Some(Handler::Program(["/bin/sh".into(), "-c".into(), command].into()));
             }
+            _ if http.is_some() => error(fields, "http_handler_config needs handler_type = \"http\""),
             _ => error(fields, "Must define a watch handler; set args to a program and its arguments"),
         },
         Some(other) => {

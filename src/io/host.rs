@@ -74,6 +74,12 @@ pub fn terminal_columns() -> Option<usize> {
     rustix::termios::tcgetwinsize(io::stdout()).ok().map(|size| size.ws_col.into())
 }
 
+/// Returns whether standard input is a terminal, so that a command can ask a question.
+pub fn has_terminal() -> bool {
+    if_simulated!(|_world| false);
+    io::IsTerminal::is_terminal(&io::stdin())
+}
+
 /// Maximum length of a line on standard input, and of a pasted invitation with the text around it. The rest is not read.
 pub const INPUT_BYTES_MAX: u64 = 64 << 10;
 

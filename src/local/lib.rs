@@ -47,6 +47,7 @@ pub use registry::{
     change::{Change, Owner},
     containers::Copied,
     expired::{EXPIRED_TIME, Expired},
+    health::InstanceState,
     persisted::{PersistedEntry, RegisteredService},
     sidecars::SIDECAR_PORTS,
 };

@@ -241,6 +241,11 @@ impl Registrations {
         self.state.lock().local.checks().map(|(_, check)| named(check)).collect()
     }
 
+    /// See [`Local::instance_states`].
+    pub fn instance_states(&self) -> Vec<(Arc<Service>, crate::Source, crate::InstanceState)> {
+        self.state.lock().local.instance_states()
+    }
+
     /// See [`Local::health`].
     pub fn health(&self, stored: Option<&NodeEntry>) -> BTreeMap<Key, Health> {
         self.state.lock().local.health(stored)

@@ -5,7 +5,7 @@
 pub mod change;
 pub mod containers;
 pub mod expired;
-mod health;
+pub(crate) mod health;
 pub mod persisted;
 pub mod recent;
 pub mod sidecars;

@@ -365,6 +365,8 @@ fn services_and_nodes_in_maintenance_are_not_in_dns() {
     assert_eq!(put("/v1/agent/service/maintenance/x?enable=false"), (404, unknown.into()));
 }
 
+/// The command of the README that adds a service without a program.
+const ADD: &str = "./target/debug/lictor services add db 5432";
 /// A command of the README whose result depends on the first run of a check.
 const EXPLAIN: &str = "./target/debug/lictor explain db.service.consul";
 
@@ -385,11 +387,11 @@ fn readme_commands_work() {
     let files = ["agent.hcl", "api.json", "web.hcl"].map(|name| (name, read(name)));
     let agent = Agent::start_at(own, &["-dev"], &files.each_ref().map(|(name, text)| (*name, text.as_str())));
     agent.wait_for_answers("web.service.consul.", RecordType::A, &["A 127.0.0.1", "A 127.0.0.2"]);
-    let service = readme.split("```hcl\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
+    assert!(commands.contains(&ADD), "{commands:?}");
     let folder = Folder::new();
     let binary = std::path::Path::new(lictor_path());
     let mut ran = 0;
-    for command in commands.into_iter().filter(|command| ![start, EXPLAIN].contains(command)) {
+    for command in commands.into_iter().filter(|command| ![start, ADD, EXPLAIN].contains(command)) {
         let program = command.split(' ').next().unwrap();
         if program != "lictor" && !program.contains('/') && !has(program) {
             continue;
@@ -417,8 +419,8 @@ fn readme_commands_work() {
         ran += 1;
     }
     assert!(ran >= 2, "{ran} commands were run");
-    fs::write(agent.folder.join("db.hcl"), service).unwrap();
-    assert_eq!(run_cli(&agent, &["reload"]).2, 0);
+    let (_, error, code) = run_cli(&agent, &Vec::from_iter(ADD.split(' ').skip(1)));
+    assert!(code == 1 && error.contains("connection refused"), "{error}");
     agent.wait_for_answers("db.service.consul.", RecordType::SRV, &[]);
     for name in ["/v1/agent/service/db", "/v1/agent/service/api"] {
         assert_eq!(agent.request("GET", name, "").0, 200, "{name}: registered as the README says");
@@ -436,6 +438,8 @@ fn readme_commands_work() {
     };
     let is_expected = || explain().split_whitespace().eq(expected.iter().copied()).then_some(());
     wait_for("the explanation in the README", is_expected, explain);
+    assert_eq!(run_cli(&agent, &["services", "remove", "-yes", "db"]).2, 0);
+    assert_eq!(agent.request("GET", "/v1/agent/service/db", "").0, 404);
 }
 
 const ROOT: &str = "5f6d5a39-6d8c-4b0b-8b47-3c1d9a2a7f10";

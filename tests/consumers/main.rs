@@ -41,6 +41,7 @@ mod page_lists;
 mod page_names;
 mod page_sign_in;
 mod prometheus;
+mod published_programs;
 mod read_back;
 mod resolv_conf;
 mod resolvers;

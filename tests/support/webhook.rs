@@ -32,6 +32,8 @@ pub struct Webhook {
 struct State {
     messages: Vec<Value>,
     refusal: Option<u16>,
+    /// The status for a body above a size.
+    size_limit: Option<(usize, u16)>,
     has_ended: bool,
 }
 
@@ -70,6 +72,11 @@ impl Webhook {
     /// Refuses messages with this HTTP status from now on. `None` accepts them again.
     pub fn refuse_with(&self, status: Option<u16>) {
         self.state.lock().unwrap().refusal = status;
+    }
+
+    /// Refuses each body of more than `bytes_max` with this HTTP status from now on.
+    pub fn refuse_above(&self, bytes_max: usize, status: u16) {
+        self.state.lock().unwrap().size_limit = Some((bytes_max, status));
     }
 
     /// Returns the accepted messages.
@@ -138,9 +145,14 @@ fn serve(stream: TcpStream, state: &Mutex<State>) -> io::Result<()> {
 
     // Any other path has a sign-in page, to which redirects lead.
     let mut status = 200;
-    if head.first().is_some_and(|line| line.starts_with(&format!("POST /hooks/{SECRET} "))) {
+    // A request to a proxy has the whole URL.
+    if head
+        .first()
+        .is_some_and(|line| line.starts_with("POST ") && line.contains(&format!("/hooks/{SECRET} ")))
+    {
         let mut state = state.lock().unwrap();
-        match state.refusal {
+        let too_large = state.size_limit.filter(|(bytes_max, _)| body.len() > *bytes_max);
+        match state.refusal.or(too_large.map(|(_, status)| status)) {
             Some(refusal) => status = refusal,
             None => state.messages.push(serde_json::from_slice(&body)?),
         }

@@ -7,9 +7,11 @@
 //! Only root's command and its unit write those files. The agent reads their public parts.
 
 pub mod authority;
+mod handshake;
 pub mod ownership;
 pub mod records;
 pub mod roots;
+pub mod served;
 #[cfg(test)]
 mod tests;
 pub(crate) mod watch;

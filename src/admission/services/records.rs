@@ -32,6 +32,12 @@ pub struct CertificateRecord {
     /// The ID of its root, and the rotation that has created that.
     pub root: String,
     pub rotation: u64,
+    /// The units that are restarted at each renewal.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub restarts: Vec<String>,
+    /// Whether a rotation has brought newer files, and their restart or command waits for its turn.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_delayed: bool,
     /// Why the last renewal or reload has failed.
     pub error: Option<String>,
 }
@@ -93,6 +99,7 @@ impl Records {
         let failures = self.certificates.iter().filter_map(|(name, certificate)| {
             let reason = match &certificate.error {
                 Some(error) => error,
+                None if certificate.is_delayed && rotation.step == RotationStep::Replace => return None,
                 None if certificate.is_replaced_by(rotation) => "it is from before the last rotation",
                 None if certificate.is_due(now_secs - DAY_SECS) && certificate.is_due(now_secs) => {
                     "its renewal is overdue"

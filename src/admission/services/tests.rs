@@ -153,6 +153,14 @@ fn agent_reports_what_is_overdue_even_without_an_error() {
     }
 }
 
+#[test]
+fn delayed_restart_is_a_problem_only_once_the_old_root_is_dropped() {
+    let certificate = CertificateRecord { is_delayed: true, end_secs: LEAF_SECS, ..Default::default() };
+    let records = Records { certificates: [("api".into(), certificate)].into(), trust: None };
+    let count = |step| records.failures(&Rotation { number: 1, step, ..Rotation::default() }, 0).len();
+    assert_eq!([RotationStep::Replace, RotationStep::Drop].map(count), [0, 1]);
+}
+
 /// If the files are missing, this test writes them and fails.
 #[test]
 fn samples_of_the_formats_are_read_whole() {

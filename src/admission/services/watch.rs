@@ -14,7 +14,7 @@ use lictor_io::{
 /// Interval while a failure lasts, so that its end shows before it becomes a problem.
 const FAILING_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval on a host that does not use `lictor cert`.
-const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns only if this agent has no configuration directory.
 pub async fn report_failures(context: Arc<Context>, credentials: Arc<HostCredentials>) {

@@ -33,6 +33,13 @@ impl ConfigFiles {
         file_states(&self.flags)
     }
 
+    /// Returns the directories among the configured paths. A path that is not a loaded file is one.
+    pub fn directories(&self) -> Vec<PathBuf> {
+        let loaded = lock(&self.loaded);
+        let paths = self.flags.paths.iter().map(PathBuf::from).filter(|path| !loaded.contains_key(path));
+        paths.filter_map(|path| std::path::absolute(path).ok()).collect()
+    }
+
     pub fn set_loaded(&self, states: FileStates) {
         *lock(&self.loaded) = states;
     }

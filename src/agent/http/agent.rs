@@ -87,6 +87,26 @@ impl Agent for Shared {
         })
     }
 
+    fn config_directories(&self) -> Vec<PathBuf> {
+        self.config_files.get().map(|files| files.directories()).unwrap_or_default()
+    }
+
+    fn files_of_service(&self, id: &str) -> Vec<PathBuf> {
+        // A name without a directory may stand for a flag, such as `flags-0.hcl`.
+        let complete = |file: &Arc<str>| match std::path::absolute(&**file) {
+            Ok(path) if file.contains('/') => path,
+            _ => PathBuf::from(&**file),
+        };
+        self.settings
+            .service_files
+            .load()
+            .get(&id.to_lowercase())
+            .into_iter()
+            .flatten()
+            .map(complete)
+            .collect()
+    }
+
     fn reload_warnings(&self) -> Vec<String> {
         self.reload_warnings.get().map(|warnings| warnings.borrow().clone()).unwrap_or_default()
     }

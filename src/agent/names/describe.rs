@@ -3,7 +3,7 @@
 use super::table::{RemovedService, Suspect};
 use lictor_catalog::{
     Authorization, Catalog, NODE_MAINTENANCE, SERVICE_MAINTENANCE, ServiceName, Text, View, acl::Resource,
-    syntax::first_names,
+    config_entry::EmptyName, syntax::first_names,
 };
 use lictor_dns::{ExplainedInstance, Explanation};
 
@@ -73,13 +73,19 @@ pub fn unanswered(suspect: &Suspect, reason: &str, domain: &str, reader: &View) 
         rights.may_read_services() && (suspect.name.datacenter.is_empty() || !rights.token().is_local)
     };
     let has_reason = reader.authorization().is_none_or(reads_all) && may_read_query(&suspect.name, reader);
-    format!(
+    let text = format!(
         "{} {}, but is looked up on {}: {}",
         visible_name(&suspect.name, domain, reader),
         if suspect.is_old { "has had no answer for over a day" } else { "has no answer" },
         hosts(&suspect.hosts, reader),
         if has_reason { reason } else { "run `lictor explain` for the reason" }
-    )
+    );
+    match EmptyName::of(&suspect.name) {
+        Some(name) if may_read_query(&suspect.name, reader) => format!(
+            "{text}; if that is intended, run `lictor services may-be-empty {name}` as an administrator"
+        ),
+        _ => text,
+    }
 }
 
 pub fn removed(service: &RemovedService, reader: &View) -> String {

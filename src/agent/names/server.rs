@@ -112,7 +112,7 @@ impl ServerNames {
         let help = "1 for each reason besides its checks why a service is down, such as a name in use without an answer.";
         let own = &self.cluster.identity().datacenter;
         let mut metrics = BTreeMap::new();
-        for outage in self.outages(reader).into_iter().filter(|outage| !outage.is_old) {
+        for outage in self.outages(reader).into_iter().filter(|outage| !outage.is_old && !outage.is_brief) {
             let datacenter = if outage.datacenter.is_empty() { &**own } else { &outage.datacenter };
             let metric = Metric::gauge("lictor.service.down", help, 1.0)
                 .with("datacenter", datacenter)
@@ -197,7 +197,8 @@ impl NamesInUse for ServerNames {
                 reader,
             );
             let since = Some(self.wall_time(suspect.since));
-            outages.extend(outage.map(|outage| NameOutage { since, is_old: suspect.is_old, ..outage }));
+            let Suspect { is_old, is_brief, .. } = suspect;
+            outages.extend(outage.map(|outage| NameOutage { since, is_old, is_brief, ..outage }));
         }
         outages
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     asked::ANSWERED_MAX,
     registered::Registered,
-    times::{DAY_SECS, FAILING_SECS, QUIET_SECS, Secs, age},
+    times::{ALARM_SECS, DAY_SECS, FAILING_SECS, QUIET_SECS, Secs, age},
 };
 use lictor_catalog::{Catalog, ServiceName, Text};
 use lictor_local::EXPIRED_TIME;
@@ -49,6 +49,8 @@ pub struct Suspect {
     pub since: Secs,
     /// Whether its last answer is more than a day old.
     pub is_old: bool,
+    /// Whether its queries have failed too briefly for an alarm.
+    pub is_brief: bool,
 }
 
 /// A service whose last instance `DeregisterCriticalServiceAfter` has removed.
@@ -180,6 +182,7 @@ impl Table {
                 hosts: hosts.keys().cloned().collect(),
                 since: hosts.values().map(|streak| streak.first).min()?,
                 is_old: now - self.names.get(name)?.answered > DAY_SECS,
+                is_brief: hosts.values().all(|streak| streak.last - streak.first < ALARM_SECS),
             })
         };
         self.failing.iter().filter_map(suspect).collect()

@@ -11,6 +11,8 @@ pub type Secs = i64;
 pub const ROUND: Duration = Duration::from_secs(2);
 /// A name is down once its queries have failed for longer than this.
 pub const FAILING_SECS: Secs = 20;
+/// A name raises an alarm once the queries of one host have failed for this long.
+pub const ALARM_SECS: Secs = 60;
 /// Time without a query after which a name is no longer down.
 pub const QUIET_SECS: Secs = 300;
 /// Time after its last answer for which a name can be down.

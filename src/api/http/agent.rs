@@ -62,6 +62,16 @@ pub trait Agent: Send + Sync + 'static {
         Box::pin(std::future::ready(Vec::new()))
     }
 
+    /// Returns the directories from which the agent reads its configuration.
+    fn config_directories(&self) -> Vec<PathBuf> {
+        Vec::new()
+    }
+
+    /// Returns the loaded files that define a service with this ID. The last one counts.
+    fn files_of_service(&self, _id: &str) -> Vec<PathBuf> {
+        Vec::new()
+    }
+
     /// Returns what the last reload has not applied, such as keys that need a restart and skipped files.
     fn reload_warnings(&self) -> Vec<String> {
         Vec::new()

@@ -51,6 +51,7 @@ pub use intentions::{
     Action, Intention, IntentionList, IntentionSource, IntentionWrite, Permission, RequestMatch,
     SourceChange, WILDCARD, check_intention_name,
 };
+pub use may_be_empty::EmptyName;
 pub use mesh::Mesh;
 pub(crate) use resolver::Resolver;
 pub use resolver::{HashPolicy, LoadBalancer};

@@ -21,6 +21,9 @@ impl ConfigEntry {
                 meant.map(|meant| format!("{place}: Meta[{key:?}] has no effect; expected {meant:?}")),
             );
         }
+        warnings.extend(self.mistaken_flag().map(|word| {
+            format!("{place}: Meta[{EMPTY_KEY:?}] has {word:?}, which means the tag {word}; expected \"true\" for all names of the service")
+        }));
         let policy = self.dns_policy().ok().flatten().unwrap_or_default();
         for name in policy.datacenters.iter().filter(|name| !is_datacenter(name)) {
             warnings

@@ -190,7 +190,7 @@ async fn wait_for_probes(client: &Client, path: &str, deadline: Instant) -> Opti
 }
 
 /// Waits until the servers have the change, and then until other agents and caches have it. `instance` is empty for the node.
-async fn wait_for_dns(
+pub async fn wait_for_dns(
     client: &Client,
     agent: &Value,
     instance: &str,

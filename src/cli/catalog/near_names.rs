@@ -21,9 +21,9 @@ struct Instance {
 const NAMED_MAX: usize = 5;
 
 /// Warns of each name that no service has, if a service has a similar one.
-pub async fn warn_of_typos(client: &Client, names: [&str; 2]) {
+pub async fn warn_of_typos(client: &Client, names: &[&str]) {
     let services = service_names(client).await;
-    for name in names.into_iter().filter(|name| !services.iter().any(|service| service == name)) {
+    for name in names.iter().filter(|name| !services.iter().any(|service| service == *name)) {
         if let Some(near) = nearest(name, services.iter().map(String::as_str)) {
             print_error(format_args!("Warning: no service {name:?} is registered; did you mean {near}?"));
         }

@@ -12,7 +12,7 @@ use crate::{
     output::{print, print_error},
 };
 use lictor_check::{CheckSpec, ServiceDefinition};
-use lictor_client::Request;
+use lictor_client::{ClientError, Request};
 use lictor_config::{Flags, load_services};
 
 #[derive(Args)]
@@ -108,7 +108,9 @@ pub async fn register(client: Client, mut arguments: Register) -> Outcome {
     };
     for (name, service) in services {
         let request = Request::put("/v1/agent/service/register").body(service.to_string());
-        client.ok(request).await.context(&format!("Error registering service {name:?}"))?;
+        let advice =
+            "`sudo lictor services add NAME PORT` registers a program of this host without another token.";
+        send(&client, request, &format!("Error registering service {name:?}"), advice).await?;
         print(format_args!("Registered service: {name}"))?;
     }
     Ok(())
@@ -138,10 +140,22 @@ pub async fn deregister(client: Client, arguments: Deregister) -> Outcome {
     };
     for (id, name) in services {
         let request = Request::put(format!("/v1/agent/service/deregister/{id}"));
-        client.ok(request).await.context(&format!("Error deregistering service {name:?}"))?;
+        let advice =
+            "`sudo lictor services remove NAME` needs no other token, if `services add` has registered it.";
+        send(&client, request, &format!("Error deregistering service {name:?}"), advice).await?;
         print(format_args!("Deregistered service: {id}"))?;
     }
     Ok(())
+}
+
+/// Sends a change. The error has the advice if the token of the host lacks the right for it.
+async fn send(client: &Client, request: Request, context: &str, advice: &str) -> Outcome {
+    match client.ok(request).await {
+        Err(error @ ClientError::Status(403, _)) if client.has_host_token() => {
+            Err(Failure::new(format!("{context}: {error}\n{advice}")))
+        }
+        result => result.map(drop).context(context),
+    }
 }
 
 /// Reads the services in files and directories.

@@ -357,6 +357,16 @@ impl Client {
         Ok(self.read::<Replication>(Request::get("/v1/acl/replication")).await?.source)
     }
 
+    /// Returns the name of the primary datacenter. `None` if the requests go there anyway, or if it is unknown.
+    pub async fn find_primary(&self) -> Option<String> {
+        let name = match self.primary_datacenter().await {
+            Ok(name) => name,
+            // Without access control, the role cannot move, so the setting of the agent is current.
+            Err(_) => self.agent_info().await.ok()?["Config"]["PrimaryDatacenter"].as_str()?.into(),
+        };
+        Some(name).filter(|name| !name.is_empty())
+    }
+
     pub async fn read<T: DeserializeOwned>(&self, request: Request) -> Result<T, ClientError> {
         self.ok(request).await?.read()
     }

@@ -60,6 +60,9 @@ pub async fn explain(client: Client, Explain { output, from, at, name, record_ty
         print_json(&users::add_to_json(&response.body, users))?;
     } else {
         add_times(&client, &mut explanation).await;
+        if users.as_ref().is_some_and(|users| users.total > 0) {
+            explanation.notes.extend(users::lost_names(&client, &explanation.service).await);
+        }
         let of_container: Result<OfContainer, Failure> =
             response.read().context("Error reading the explanation");
         print(match of_container.map_err(Failure::unknown)?.container {

@@ -3,4 +3,4 @@
 pub mod explain;
 pub mod flush;
 pub mod key;
-mod users;
+pub mod users;

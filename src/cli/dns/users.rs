@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::{client::Client, output::table};
 use lictor_client::{
     Request,
-    routes::{ServiceUsers, Time},
+    routes::{NameOutage, ServiceUsers, Time},
 };
 use lictor_dns::Explanation;
 
@@ -24,6 +24,14 @@ pub async fn read(client: &Client, explanation: &Explanation) -> Option<ServiceU
     let users: ServiceUsers = client.read(request).await.ok()?;
     // A mistyped name needs no list.
     (users.total > 0 || explanation.instances_total > 0).then_some(users)
+}
+
+/// Describes the names of a service that hosts keep looking up without an answer. An error only leaves them out.
+pub async fn lost_names(client: &Client, service: &str) -> Vec<String> {
+    let outages: Vec<NameOutage> =
+        client.read(Request::get("/v1/health/names").deadline(TIMEOUT)).await.unwrap_or_default();
+    let of_service = outages.into_iter().filter(|outage| outage.service.eq_ignore_ascii_case(service));
+    of_service.map(|outage| outage.reason).collect()
 }
 
 /// Adds the key `Users` to an explanation in JSON, and keeps the order of the other keys.

@@ -107,7 +107,7 @@ async fn check(client: Client, Names { names }: Names) -> Outcome {
     };
     let request = named(Request::get(format!("{PATH}/check")), source, destination);
     let result: Value = client.read(request).await.context("Error checking the connection")?;
-    warn_of_typos(&client, [source, destination]).await;
+    warn_of_typos(&client, &[source, destination]).await;
     match result["Allowed"] == true {
         true => print("Allowed"),
         false => print("Denied").and(Err(Failure::silent(1))),
@@ -179,7 +179,7 @@ async fn write(client: &Client, body: &Value, may_replace: bool) -> Outcome {
         _ => named(Request::put(EXACT), source, destination),
     };
     client.ok(request.body(body.to_string())).await.context(&failed)?;
-    warn_of_typos(client, [source, destination]).await;
+    warn_of_typos(client, &[source, destination]).await;
     let effect = if text("Action").is_empty() { "permissions" } else { text("Action") };
     let verb = if former.is_some() { "Updated" } else { "Created" };
     print_line(format_args!("{verb}: {source} => {destination} ({effect})"))

@@ -4,6 +4,7 @@
 
 mod agent;
 mod containers;
+mod definitions;
 mod events;
 mod history;
 mod hosts;
@@ -21,6 +22,7 @@ pub use agent::{
     AgentOverview, Flushed, Freshness, Reloaded, ScrapeLabels, ScrapeTarget, SignInCode, WatchTest,
 };
 pub use containers::{ContainerInstance, ContainerLabel, ExplainedContainer, OfContainer};
+pub use definitions::{DefinedInstance, Definitions, Origin};
 pub use events::Event;
 pub use history::{
     CheckHistory, CheckList, EventList, Gap, HistoryEvent, InstanceHistory, InstanceList, Outage, Period,

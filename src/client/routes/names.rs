@@ -18,6 +18,9 @@ pub struct NameOutage {
     /// Whether the last answer is more than a day old, so that this is only a note.
     #[serde(rename = "Old")]
     pub is_old: bool,
+    /// Whether the lookups have failed for less than a minute, so that an operator may only have checked a removal.
+    #[serde(rename = "Brief", default)]
+    pub is_brief: bool,
     /// Numbers of the service's instances in this datacenter.
     pub instances: usize,
     pub passing: usize,
@@ -59,6 +62,7 @@ impl NameOutage {
             reason,
             since: None,
             is_old: false,
+            is_brief: false,
             instances: counts.total(),
             passing: counts.passing,
             critical: counts.critical,

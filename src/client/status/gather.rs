@@ -63,6 +63,8 @@ pub struct Facts {
     pub(super) version: Option<String>,
     pub(super) agent_problems: Vec<Problem>,
     pub(super) server_problems: Vec<Problem>,
+    /// The requested number of items in each list.
+    pub(super) limit: usize,
 }
 
 /// Why there is no verdict.
@@ -86,8 +88,8 @@ struct Version {
     lictor_version: String,
 }
 
-/// Maximum number of items in each list. Further ones are only counted.
-const ITEMS_MAX: &str = "50";
+/// Number of items in each list, unless a request asks for more. Further ones are only counted.
+pub const ITEMS: usize = 50;
 /// Maximum number of services whose history is read. The route accepts no more.
 const HISTORIES_MAX: usize = 100;
 /// Timeout of the requests without which there is no verdict.
@@ -108,8 +110,8 @@ impl Facts {
     }
 }
 
-/// Reads the facts. A list of problems that cannot be read becomes an entry that says so.
-pub async fn gather<S: Source>(source: &S) -> Result<Facts, GatherError<S::Error>> {
+/// Reads the facts. A list of problems that cannot be read becomes an entry that says so. `limit` is the length of the lists.
+pub async fn gather<S: Source>(source: &S, limit: usize) -> Result<Facts, GatherError<S::Error>> {
     // Without a datacenter, the other requests wait for a leader, or are refused because there are no tokens yet.
     let has_datacenter = async {
         match read_optional(source, "/v1/status/bootstrap", &[]).await {
@@ -117,7 +119,7 @@ pub async fn gather<S: Source>(source: &S) -> Result<Facts, GatherError<S::Error
             None => Ok(()),
         }
     };
-    let (facts, ()) = tokio::try_join!(read_present(source).map(Ok), has_datacenter)?;
+    let (facts, ()) = tokio::try_join!(read_present(source, limit).map(Ok), has_datacenter)?;
     let mut facts = facts.map_err(GatherError::Unreadable)?;
     let parameters = history_parameters(&facts);
     if !facts.folded.items.is_empty() && !is_cut_off(&facts.pool.members, facts.leader.as_deref()) {
@@ -128,10 +130,11 @@ pub async fn gather<S: Source>(source: &S) -> Result<Facts, GatherError<S::Error
 }
 
 /// Reads all facts but the history, at the same time.
-async fn read_present<S: Source>(source: &S) -> Result<Facts, S::Error> {
+async fn read_present<S: Source>(source: &S, limit: usize) -> Result<Facts, S::Error> {
+    let items = limit.to_string();
     // With `stale`, a client agent answers from its replica if no server responds.
-    let plain = [("stale", ""), ("limit", ITEMS_MAX)];
-    let folding = [("stale", ""), ("limit", ITEMS_MAX), ("fold", "")];
+    let plain = [("stale", ""), ("limit", &items)];
+    let folding = [("stale", ""), ("limit", &items), ("fold", "")];
     let (
         overview,
         folded,
@@ -179,6 +182,7 @@ async fn read_present<S: Source>(source: &S) -> Result<Facts, S::Error> {
         version: version.map(|version| version.lictor_version),
         agent_problems: problems_or_reason::<S>(agent_problems, "this agent"),
         server_problems,
+        limit,
     })
 }
 

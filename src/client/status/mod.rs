@@ -16,7 +16,7 @@ mod tests;
 mod verdict;
 mod versions;
 
-pub use gather::{Facts, Fetched, GatherError, Source, gather};
+pub use gather::{Facts, Fetched, GatherError, ITEMS, Source, gather};
 pub use member::Member;
 pub use problem::Problem;
 pub use servers::Server;

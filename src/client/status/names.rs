@@ -7,17 +7,18 @@ use super::{
 use crate::routes::{Counts, List, NameOutage};
 use lictor_cluster::problems::Code;
 
-/// Maximum number of services in the status, and of notes about names. Further services are only counted.
+/// Maximum number of notes about names. Further ones are left out.
 const LISTED_MAX: usize = 50;
 /// Maximum number of reasons for one service. Further ones are left out.
 const REASONS_MAX: usize = 5;
 
 /// Marks the services of these outages as down, and lists the worst services first.
-pub fn mark_down(services: &mut List<ServiceHealth>, outages: &[NameOutage]) {
+pub fn mark_down(services: &mut List<ServiceHealth>, outages: &[NameOutage], limit: usize) {
     for outage in outages.iter().filter(|outage| !outage.is_old) {
         let at = find_or_add(services, outage);
         let service = &mut services.items[at];
         services.failing += usize::from(service.condition == Condition::Healthy);
+        service.is_brief = outage.is_brief && (service.is_brief || service.condition != Condition::Down);
         service.condition = Condition::Down;
         service.unanswered_since = service.unanswered_since.into_iter().chain(outage.since).min();
         if service.reasons.len() < REASONS_MAX {
@@ -25,7 +26,7 @@ pub fn mark_down(services: &mut List<ServiceHealth>, outages: &[NameOutage]) {
         }
     }
     services.items.sort_by_key(|service| service.condition);
-    services.items.truncate(LISTED_MAX);
+    services.items.truncate(limit);
 }
 
 /// Returns a note for each name that has had no answer for over a day.
@@ -90,7 +91,7 @@ mod tests {
             ..NameOutage::default()
         });
         let mut services = List { total: 2, failing: 1, matching: 2, items: Vec::new() };
-        mark_down(&mut services, &outages);
+        mark_down(&mut services, &outages, 50);
         assert_eq!([services.total, services.failing, services.items.len()], [3, 3, 3]);
         let notes = Vec::from_iter(notes(&outages).map(|note| (note.is_fault(), note.service)));
         assert_eq!(notes, [(false, Some("old".into()))]);

@@ -24,6 +24,9 @@ pub struct ServiceHealth {
     /// Time of the first failed query for a name in `reasons`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unanswered_since: Option<Time>,
+    /// Whether it is down only because of lookups that have failed for less than a minute.
+    #[serde(rename = "Brief", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_brief: bool,
     /// Empty unless this is a service of another datacenter, which the hosts of this one look up.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub datacenter: String,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    gather::Facts,
+    gather::{Facts, ITEMS},
     lost_primary,
     member::Member,
     names, overload,
@@ -96,7 +96,7 @@ impl Status {
         let items = Vec::from_iter(folded.items.iter().map(|service| ServiceHealth::new(service, &history)));
         let List { total, failing, matching, .. } = folded;
         let mut service_health = List { total, failing, matching, items };
-        names::mark_down(&mut service_health, &facts.name_outages);
+        names::mark_down(&mut service_health, &facts.name_outages, facts.limit.max(ITEMS));
         let names_fail = facts.name_outages.iter().any(|outage| !outage.is_old);
 
         // Decide. A failed agent is a fault of lictor, although the catalog shows it as a check.

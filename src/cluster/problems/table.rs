@@ -410,6 +410,9 @@ table! {
         IssuedCertificateNotRenewed = "issued_certificate_not_renewed",
             "a certificate from `lictor cert issue` is not renewed, or its program is not reloaded",
             "check the unit lictor-cert on this host, and run `lictor cert renew` there";
+        ServedCertificateOutdated = "served_certificate_outdated",
+            "a program has not loaded its renewed certificate",
+            "reload or restart the program, and repeat `lictor cert issue` with a -reload or -command that makes it load its files";
         TrustStoreOutdated = "trust_store_outdated",
             "the trust store of this host does not have exactly the current root for the names of services",
             "check the unit lictor-cert on this host, and run `lictor cert renew` there";
@@ -615,7 +618,7 @@ table! {
             "if you need all of them, set lictor.audit.file to a file on another disk";
         NameWithoutAnswer = "name_without_answer",
             "programs still look up a name that has had no answer for over a day",
-            "stop those lookups, or set lictor-may-be-empty in the Meta of the service-defaults";
+            "stop those lookups, or declare the name with `lictor services may-be-empty`";
         HostInMaintenance = "host_in_maintenance",
             "this host is absent, and in maintenance mode",
             "run `lictor maint -disable` there once it is back";

@@ -1,6 +1,6 @@
 //! Reads the definitions of services and checks from configuration files.
 
-use std::ops::RangeInclusive;
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 use ahash::{AHashMap, AHashSet};
 
@@ -18,12 +18,16 @@ use lictor_check::{
 };
 use lictor_local::SIDECAR_PORTS;
 
+/// The files that define each service, by its ID in lower case. The last one counts.
+pub type ServiceFiles = BTreeMap<String, Vec<Arc<str>>>;
+
 /// The valid definitions of all files. If an ID is repeated, its last definition counts.
 #[derive(Default)]
 pub struct Definitions {
     /// Each service with the positions of its checks, followed by those of its sidecar.
     pub services: Vec<(ServiceDefinition, Vec<SourceLocation>)>,
     pub checks: Vec<(Definition, SourceLocation)>,
+    pub files: ServiceFiles,
     /// IDs of all services in lower case. Invalid services are included, so that checks that refer to them
     /// cause no further errors.
     service_ids: AHashSet<String>,
@@ -132,6 +136,7 @@ impl Definitions {
         let sidecar = service.as_ref().and_then(|(service, _)| service.sidecar.as_deref());
         self.service_ids.extend(sidecar.map(|sidecar| sidecar.service.id.to_lowercase()));
         for ServiceDefinition { service, .. } in service.iter().map(|(service, _)| service).chain(sidecar) {
+            self.files.entry(service.id.to_lowercase()).or_default().push(location.file.clone());
             if let Some(earlier) = self.service_locations.insert(service.id.to_lowercase(), location.clone())
             {
                 diagnostics.warn(location.clone(), repeated_id("service", &service.id, &earlier));

@@ -68,6 +68,9 @@ pub struct ExplainedInstance {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub source: String,
     pub answered: bool,
+    /// Whether it is left out only because this response has other instances. The next one may have it.
+    #[serde(rename = "Spare", skip_serializing_if = "std::ops::Not::not")]
+    pub is_spare: bool,
     /// `answered`, or a sentence that begins with `left out: `.
     pub reason: String,
     /// The checks that do not pass.
@@ -134,8 +137,15 @@ impl Explanation {
                 }
                 None if has_all => {
                     self.instances_total += 1;
-                    self.instances
-                        .insert(0, ExplainedInstance { reason: missing.into(), answered: false, ..instance });
+                    self.instances.insert(
+                        0,
+                        ExplainedInstance {
+                            reason: missing.into(),
+                            answered: false,
+                            is_spare: false,
+                            ..instance
+                        },
+                    );
                 }
                 None => {}
             }

@@ -280,6 +280,8 @@ impl ExplainedInstance {
             tags: service.tags.iter().map(ToString::to_string).collect(),
             source: service.source().unwrap_or_default().into(),
             answered: *result == InstanceResult::Answered,
+            is_spare: context.is_successful
+                && matches!(result, InstanceResult::NotChosen | InstanceResult::OutsideArea(_)),
             reason,
             checks: failing.map(|check| ExplainedCheck::from(&**check)).collect(),
             cause: cause.map(|check| check.id.to_string()).unwrap_or_default(),

@@ -89,16 +89,27 @@ fn clients_verify_a_service_through_renewals_a_lost_primary_and_a_rotation() {
         end_loop(oak, "requests");
         end_loop(fir, "remote");
 
-        // A reload begins to fail. That becomes a problem during the next phase.
+        // A unit that cannot reload is refused. One that 0.4.0 has stored is still restarted.
+        ash.sh("touch /run/daemon; systemd-run -u other sleep infinity").success();
+        assert_fails(&ash.sh("lictor cert issue api -reload other"), &["cannot reload", "-command"]);
+        assert_fails(&ash.sh("lictor cert issue api -reload ngnix"), &["no usable unit ngnix"]);
         ash.sh(&format!(
-            "touch /run/daemon; systemd-run -u other sleep infinity
-             lictor cert issue api -reload other -reload nginx -command '{START_DAEMON}'
-             rm /run/daemon; echo broken >/etc/nginx/conf.d/broken.conf"
+            r#"lictor cert issue api -reload nginx -command '{START_DAEMON}'
+               sed -i 's/"nginx"\],"restarts":\[/"other","nginx"/' {FILES}/settings.json"#
         ))
         .success();
+        ash.wait_for(
+            "lictor cert list | grep Restarts | xargs",
+            "Restarts other at each renewal, because it cannot reload\n",
+        );
+        let first_run_of_other = ash.sh(RUN_OF_OTHER).success();
+
+        // A reload begins to fail. That becomes a problem during the next phase.
+        ash.sh("rm /run/daemon; echo broken >/etc/nginx/conf.d/broken.conf").success();
         make_due(ash);
         ash.wait_for("lictor cert list", FAILED_RELOAD);
         let run_of_other = ash.sh(RUN_OF_OTHER).success();
+        assert_ne!(run_of_other, first_run_of_other);
 
         // dc2 signs without the primary datacenter, whose unit works again after its boot.
         oak.lose_power();

@@ -1,5 +1,6 @@
 //! Scenarios with a fixed course. Their seed decides only the order of events that happen at about the same time.
 
+mod alarms;
 mod audit;
 mod audit_trail;
 mod backups;
@@ -56,6 +57,7 @@ mod outage_reports;
 mod outages;
 mod overload;
 mod own_hosts;
+mod own_services;
 mod primary_commands;
 mod primary_role;
 mod problems;
@@ -71,6 +73,7 @@ mod reset_backups;
 mod restarts;
 mod restores;
 mod rotation;
+mod served_certificates;
 mod servers;
 mod service_certificates;
 mod service_roles;
@@ -95,6 +98,7 @@ mod write_events;
 mod written_failures;
 
 pub const ALL: &[&[crate::runner::Scenario]] = &[
+    alarms::SCENARIOS,
     audit::SCENARIOS,
     audit_trail::SCENARIOS,
     backups::SCENARIOS,
@@ -136,6 +140,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     lost_datacenters::SCENARIOS,
     members::SCENARIOS,
     names_in_use::SCENARIOS,
+    own_services::SCENARIOS,
     near::SCENARIOS,
     networks::SCENARIOS,
     notifications::SCENARIOS,
@@ -165,6 +170,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     restores::SCENARIOS,
     reset_backups::SCENARIOS,
     restarts::SCENARIOS,
+    served_certificates::SCENARIOS,
     servers::SCENARIOS,
     sessions::SCENARIOS,
     sick_leader::SCENARIOS,

@@ -29,14 +29,14 @@ const DB: &str = "db.service.consul";
 const PRIMARY: &str = "primary.db.service.consul";
 
 /// Returns a server and a client agent.
-fn pair() -> [Site; 2] {
+pub fn pair() -> [Site; 2] {
     let oak = Site::joined("oak", &[]);
     let fir = Site::joined("fir", &[&oak.invite(&[])]);
     [oak, fir]
 }
 
 /// Looks names up once a second.
-fn ask(site: &Site, names: &[&str], secs: u64) {
+pub fn ask(site: &Site, names: &[&str], secs: u64) {
     for _ in 0..secs {
         names.iter().for_each(|name| drop(site.resolve(name)));
         sleep(1);
@@ -47,14 +47,15 @@ fn status(site: &Site) -> Value {
     serde_json::from_str(&site.run(&["status", "-format=json"]).stdout).unwrap()
 }
 
-/// Returns a line with the service for each reason in the status.
+/// Returns a line with the service for each reason in the status, without its advice.
 fn reasons(site: &Site) -> String {
     let status = status(site);
     let mut lines = Vec::new();
     for service in status["ServiceHealth"]["Items"].as_array().unwrap() {
         for reason in service["Reasons"].as_array().into_iter().flatten() {
             assert_eq!([&status["Verdict"], &service["Condition"]], ["failing", "down"]);
-            lines.push(format!("{}: {}", service["Name"].as_str().unwrap(), reason.as_str().unwrap()));
+            let reason = reason.as_str().unwrap().split("; if that is intended").next().unwrap();
+            lines.push(format!("{}: {reason}", service["Name"].as_str().unwrap()));
         }
     }
     lines.join("\n")
@@ -115,7 +116,11 @@ fn rules_that_select_nothing_are_down_until_they_are_repaired() {
     fir.wait_for_problem(&["DOWN", "1 of 1", "no answer since", reason, "2 of 3 healthy"]);
     fir.run(&["status", "-lictor-only"]).success();
     fir.run(&["status", "-wait=5s"]).success();
-    let metrics = oak.request(&oak.token("admin"), "GET", "/v1/agent/metrics?format=prometheus", "").1;
+    let read_metrics =
+        || oak.request(&oak.token("admin"), "GET", "/v1/agent/metrics?format=prometheus", "").1;
+    assert!(!read_metrics().contains("lictor_service_down{"), "an alert needs a minute of failed lookups");
+    ask(&fir, &[DB], 50);
+    let metrics = read_metrics();
     assert!(
         metrics.lines().any(|line| line.starts_with("lictor_service_down{") && line.contains(reason)),
         "{metrics}"

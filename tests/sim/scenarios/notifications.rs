@@ -30,7 +30,7 @@ scenarios![
 ];
 
 /// Seconds after which each change has been sent.
-const QUIET: u64 = 150;
+pub const QUIET: u64 = 150;
 
 fn configure(site: &Site, text: &str) {
     site.folder.write("watch.hcl", text);
@@ -38,14 +38,14 @@ fn configure(site: &Site, text: &str) {
 }
 
 /// Gives all these hosts the same status watch.
-fn watch_status<'a>(sites: impl IntoIterator<Item = &'a Site>) -> Webhook {
+pub fn watch_status<'a>(sites: impl IntoIterator<Item = &'a Site>) -> Webhook {
     let webhook = Webhook::start();
     sites.into_iter().for_each(|site| configure(site, &webhook.status_watch()));
     webhook
 }
 
 /// Starts a checked instance of a service.
-fn start_instance(site: &Site, name: &str) -> Program {
+pub fn start_instance(site: &Site, name: &str) -> Program {
     let program = Program::start();
     site.define(&program.service(name, json!({"interval": "2s"})));
     program

@@ -30,6 +30,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     agent::events::ROUTES,
     agent::health::ROUTES,
     agent::listeners::ROUTES,
+    agent::origins::ROUTES,
     overview::agent::ROUTES,
     operator::backup::ROUTES,
     mesh::connect_status::AGENT_ROUTES,

@@ -4,13 +4,13 @@ use std::sync::atomic::AtomicBool;
 
 use hyper::StatusCode;
 
-use super::caller_routes::CallerRoutes;
+use super::{caller_routes::CallerRoutes, overview::number};
 use crate::http::{
     request::Call,
     response::{HttpError, Outcome, Reply},
     routing::{Enterprise, FILTERED, Requirement::Nothing, Route},
 };
-use lictor_client::status::{GatherError, Status, gather};
+use lictor_client::status::{GatherError, ITEMS, Status, gather};
 use lictor_cluster::requests::own_request::RequestError;
 
 /// The route checks no right itself, because each route that it reads checks the token of the caller.
@@ -20,8 +20,9 @@ pub const ROUTES: &[Route] =
 async fn status(call: Call) -> Outcome {
     let requested = call.query.get("dc").filter(|name| !name.eq_ignore_ascii_case(call.api.datacenter()));
     let other_datacenter = requested.map(String::from);
+    let limit = number(&call, "limit")?.unwrap_or(ITEMS).max(ITEMS);
     let routes = CallerRoutes { call, other_datacenter, is_filtered: AtomicBool::new(false) };
-    let mut facts = gather(&routes).await.map_err(http_error)?;
+    let mut facts = gather(&routes, limit).await.map_err(http_error)?;
     if routes.other_datacenter.is_some() {
         facts.forget_own_datacenter();
     }

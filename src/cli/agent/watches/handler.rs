@@ -36,6 +36,8 @@ pub enum HandlerError {
     Exited { program: String, code: i32, output: String },
     #[error("{receiver}: {reason}")]
     Request { receiver: String, reason: String },
+    #[error("{receiver}: HTTP status {code}")]
+    Status { receiver: String, code: u16 },
 }
 
 impl HandlerError {
@@ -46,7 +48,9 @@ impl HandlerError {
                 mention_sandbox(format!("{self}: {output}"))
             }
             HandlerError::NotStarted(reason) => mention_sandbox(reason.clone()),
-            HandlerError::TimedOut { .. } | HandlerError::Request { .. } => self.to_string(),
+            HandlerError::TimedOut { .. } | HandlerError::Request { .. } | HandlerError::Status { .. } => {
+                self.to_string()
+            }
         }
     }
 }
@@ -65,8 +69,10 @@ pub async fn run(handler: &Handler, input: Input, trust: &Trust) -> Result<Strin
             let probe = HttpProbe { url, method, header: &header, body: &body, follow_redirects, tls: &tls };
             let failed = |reason| HandlerError::Request { receiver: handler.to_string(), reason };
             let code = probe.deliver(trust, *timeout).await.map_err(failed)?;
-            let summary = format!("HTTP status {}", code.as_u16());
-            if code.is_success() { Ok(summary) } else { Err(failed(summary)) }
+            if !code.is_success() {
+                return Err(HandlerError::Status { receiver: handler.to_string(), code: code.as_u16() });
+            }
+            Ok(format!("HTTP status {}", code.as_u16()))
         }
     }
 }

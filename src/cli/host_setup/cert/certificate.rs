@@ -3,7 +3,7 @@
 //! ```text
 //! NAME/cert.pem, key.pem, combined.pem    links into `current`
 //! NAME/current                            link to the newest SERIAL; replacing it changes all three files at once
-//! NAME/SERIAL/                            the three files, their record, and the units that have loaded them
+//! NAME/SERIAL/                            the three files, their record, and the finished steps of their reload
 //! NAME/state.json                         the record of the certificate that the programs have loaded
 //! NAME/settings.json                      the flags of `lictor cert issue`
 //! ```
@@ -12,21 +12,19 @@ use std::{
     fs,
     os::unix::fs::symlink,
     path::{Path, PathBuf},
-    process::Stdio,
-    time::Duration,
 };
 
 use rcgen::{KeyPair, PublicKeyData};
-use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::{process::Command, time::timeout};
 
 use super::{
     directory::{Locked, create_public, publish, publish_json},
     owner::Owner,
+    reload::{self, Steps, UnitError},
     servers,
+    settings::Settings,
 };
-use crate::{client::Client, host_setup::init::unit};
+use crate::client::Client;
 use lictor_admission::services::{
     ownership::check_certificate,
     records::{CertificateRecord, RECORD_FILE},
@@ -46,19 +44,6 @@ pub struct Certificate<'a> {
     path: PathBuf,
 }
 
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Settings {
-    pub services: Vec<String>,
-    pub owner: Owner,
-    /// The units of systemd that are reloaded after a renewal.
-    pub units: Vec<String>,
-    /// A line for the shell, which runs after that.
-    pub command: Option<String>,
-    /// `None` for the token of the host.
-    pub token: Option<Secret>,
-}
-
 pub const CERTIFICATE_FILE: &str = "cert.pem";
 pub const KEY_FILE: &str = "key.pem";
 pub const COMBINED_FILE: &str = "combined.pem";
@@ -66,29 +51,6 @@ const FILES: [&str; 3] = [CERTIFICATE_FILE, KEY_FILE, COMBINED_FILE];
 const SETTINGS_FILE: &str = "settings.json";
 const RELOADED_FILE: &str = "reloaded.json";
 const CURRENT: &str = "current";
-/// Maximum run time of `-command`. It is then killed, and counts as failed.
-const COMMAND_LIMIT: Duration = Duration::from_secs(60);
-
-impl Settings {
-    /// Returns warnings about what these settings store, and about what they drop from the former ones.
-    pub fn warnings(&self, former: &Settings) -> Vec<String> {
-        let dropped = [
-            ("-owner", self.owner == Owner::default() && former.owner != self.owner),
-            ("-reload", former.units.iter().any(|unit| !self.units.contains(unit))),
-            ("-command", self.command.is_none() && former.command.is_some()),
-        ];
-        let dropped = dropped.into_iter().filter(|(_, is_dropped)| *is_dropped);
-        let mut warnings = Vec::from_iter(
-            dropped.map(|(flag, _)| format!("The former {flag} no longer applies. To keep it, repeat it.")),
-        );
-        if self.token.is_some() && self.token != former.token {
-            warnings.push(
-                "The token is stored for the renewals. Give it only service:write, because `lictor rotate` revokes those of administrators.".into(),
-            );
-        }
-        warnings
-    }
-}
 
 impl<'a> Certificate<'a> {
     pub fn new(directory: &'a Locked<'a>, name: &str) -> Certificate<'a> {
@@ -106,9 +68,25 @@ impl<'a> Certificate<'a> {
         self.path.join(SETTINGS_FILE).exists()
     }
 
-    pub fn settings(&self) -> Result<Option<Settings>, String> {
+    /// Returns the stored settings. 0.4.0 has restarted each unit that cannot reload, so its settings get a list of those.
+    pub async fn settings(&self) -> Result<Settings, String> {
         self.check_owners()?;
-        read_json(&self.path.join(SETTINGS_FILE))
+        let path = self.path.join(SETTINGS_FILE);
+        let mut settings: Settings = read_json(&path)?.unwrap_or_default();
+        if settings.restarts.is_none() && !settings.units.is_empty() {
+            let mut restarts = Vec::new();
+            for name in &settings.units {
+                match reload::check_unit(name).await {
+                    Ok(()) => {}
+                    Err(UnitError::CannotReload(_) | UnitError::Missing(_)) => restarts.push(name.clone()),
+                    // The renewal must go on. The next round tries again.
+                    Err(UnitError::Unknown(_)) => return Ok(settings),
+                }
+            }
+            settings.restarts = Some(restarts);
+            atomic_file::write_json(&path, &settings)?;
+        }
+        Ok(settings)
     }
 
     /// Gets a certificate for other settings. They are stored only if the servers sign it.
@@ -119,11 +97,17 @@ impl<'a> Certificate<'a> {
     }
 
     /// Renews the certificate if that is due, reloads its programs, and records the result. Returns whether it has done either.
-    pub async fn keep_current(&self, client: &Client, roots: Option<&Roots>) -> Result<bool, String> {
+    /// `in_rotation` limits the steps for a certificate that has a new root.
+    pub async fn keep_current(
+        &self,
+        client: &Client,
+        roots: Option<&Roots>,
+        in_rotation: Steps,
+    ) -> Result<bool, String> {
         self.check_owners()?;
         let loaded: CertificateRecord =
             read_json(&self.path.join(RECORD_FILE)).ok().flatten().unwrap_or_default();
-        let result = self.update(client, roots, &loaded).await;
+        let result = self.update(client, roots, &loaded, in_rotation).await;
         let record =
             result.clone().unwrap_or_else(|error| CertificateRecord { error: Some(error), ..loaded.clone() });
         let recorded = publish_json(&self.path.join(RECORD_FILE), &record);
@@ -145,8 +129,9 @@ impl<'a> Certificate<'a> {
         client: &Client,
         roots: Option<&Roots>,
         loaded: &CertificateRecord,
+        in_rotation: Steps,
     ) -> Result<CertificateRecord, String> {
-        let settings = self.settings()?.unwrap_or_default();
+        let settings = self.settings().await?;
         let root = roots.and_then(|roots| roots.roots.first()).map(id_of);
         let is_usable = |record: &CertificateRecord| {
             !record.is_due(clock::utc().timestamp()) && root.as_ref().is_none_or(|root| *root == record.root)
@@ -156,9 +141,12 @@ impl<'a> Certificate<'a> {
             None => self.renew(client, &settings).await?,
         };
         if current.serial != loaded.serial {
-            reload(&settings, &self.path.join(CURRENT).join(RELOADED_FILE)).await?;
+            let steps = if current.rotation > loaded.rotation { in_rotation } else { Steps::All };
+            if !reload::run(&settings, &self.path.join(CURRENT).join(RELOADED_FILE), steps).await? {
+                return Ok(CertificateRecord { is_delayed: true, error: None, ..loaded.clone() });
+            }
         }
-        Ok(current)
+        Ok(CertificateRecord { restarts: settings.restarts.unwrap_or_default(), ..current })
     }
 
     /// Returns the record of the newest files. `None` if one is missing or damaged.
@@ -243,7 +231,7 @@ fn describe(signed: &Signed, key: &KeyPair) -> Result<CertificateRecord, String>
         end_secs: info.not_after,
         root: id_of(root),
         rotation: root.rotation,
-        error: None,
+        ..CertificateRecord::default()
     };
     if record.is_due(clock::utc().timestamp()) {
         return Err("the clocks of this host and of the leader differ by more than a day; set them".into());
@@ -258,34 +246,6 @@ fn set_link(path: &Path, target: &Path) -> Result<(), String> {
     atomic_file::discard(path);
     symlink(target, path.with_added_extension("tmp")).map_err(with_path(path))?;
     atomic_file::replace(path)
-}
-
-/// Reloads the units that run, and then runs the command. One failure does not keep the others from their new certificate.
-///
-/// `progress` lists the reloaded units, so that a retry does not restart them.
-async fn reload(settings: &Settings, progress: &Path) -> Result<(), String> {
-    let mut reloaded: Vec<String> = read_json(progress).ok().flatten().unwrap_or_default();
-    let mut result = Ok(());
-    for name in &settings.units {
-        if reloaded.contains(name) {
-            continue;
-        }
-        let done = unit::run("systemctl", &["try-reload-or-restart", "--", name]).await.and_then(|_| {
-            reloaded.push(name.clone());
-            atomic_file::write_json(progress, &reloaded)
-        });
-        result = result.and(done);
-    }
-    let Some(line) = &settings.command else { return result };
-    // The error leaves out the line and its output, because every user can read the record.
-    let mut command = Command::new("/bin/sh");
-    command.args(["-c", line]).stdin(Stdio::null()).stdout(std::io::stderr()).kill_on_drop(true);
-    result.and(match timeout(COMMAND_LIMIT, command.status()).await {
-        Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(format!("-command has failed with {status}")),
-        Ok(Err(error)) => Err(format!("-command cannot run: {error}")),
-        Err(_) => Err(format!("-command was killed after {} s", COMMAND_LIMIT.as_secs())),
-    })
 }
 
 #[cfg(test)]

@@ -3,8 +3,10 @@
 mod certificate;
 mod directory;
 mod owner;
+mod reload;
 mod renewal;
 mod servers;
+mod settings;
 mod trust;
 
 use std::path::Path;
@@ -15,10 +17,12 @@ use serde::Serialize;
 use serde_json::json;
 
 use self::{
-    certificate::{CERTIFICATE_FILE, COMBINED_FILE, Certificate, KEY_FILE, Settings},
+    certificate::{CERTIFICATE_FILE, COMBINED_FILE, Certificate, KEY_FILE},
     directory::{Directory, Locked},
     owner::Owner,
+    reload::Steps,
     renewal::Renewal,
+    settings::Settings,
 };
 use super::init::unit;
 use crate::{
@@ -31,6 +35,8 @@ use lictor_admission::services::{
     records::{CERTIFICATES_MAX, CertificateRecord, Records},
 };
 use lictor_catalog::Secret;
+
+pub use directory::publish;
 
 #[derive(Subcommand)]
 pub enum Cert {
@@ -54,7 +60,7 @@ pub struct Issue {
     /// names of the services; the first one names the directory of the files
     #[arg(required = true)]
     service: Vec<String>,
-    /// unit of systemd to reload after each renewal; repeatable
+    /// unit of systemd to reload after each renewal; one that cannot reload needs -command; repeatable
     #[arg(long, value_name = "UNIT")]
     reload: Vec<String>,
     /// line for the shell to run after each renewal
@@ -95,6 +101,7 @@ struct Listed {
     certificate: String,
     key: String,
     combined: String,
+    restarts: Vec<String>,
     error: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     changed: Option<bool>,
@@ -157,10 +164,15 @@ async fn issue(client: Client, flags: Issue) -> Outcome {
     if !reload.is_empty() && !unit::has_systemd() {
         return Err(Failure::new("Error: -reload needs systemd; use -command instead"));
     }
+    for name in &reload {
+        reload::check_unit(name).await.context("Error")?;
+    }
 
     let token = Some(client.token()).filter(|token| !token.is_empty() && !client.has_host_token());
     let token = token.map(|token| Secret(token.into()));
-    let settings = Settings { services, owner: owner.unwrap_or_default(), units: reload, command, token };
+    let restarts = if reload.is_empty() { None } else { Some(Vec::new()) };
+    let settings =
+        Settings { services, owner: owner.unwrap_or_default(), units: reload, restarts, command, token };
     let get = async |locked: &Locked<'_>| {
         let certificate = Certificate::new(locked, &name);
         if !certificate.exists() && Certificate::all(locked).len() >= CERTIFICATES_MAX {
@@ -169,12 +181,12 @@ async fn issue(client: Client, flags: Issue) -> Outcome {
             ));
         }
         let roots = servers::require_roots(&client).await?;
-        let former = certificate.settings().ok().flatten().unwrap_or_default();
+        let former = certificate.settings().await.unwrap_or_default();
         if former != settings {
             certificate.change(&client, &settings).await?;
             settings.warnings(&former).iter().for_each(print_error);
         }
-        certificate.keep_current(&client, Some(&roots)).await
+        certificate.keep_current(&client, Some(&roots), Steps::All).await
     };
     let applied = apply(&directory, change.renewal.foreground, get);
     let is_changed = change.output.with_reports(applied).await.context("Error")?;
@@ -313,6 +325,7 @@ impl Listed {
             certificate: path(CERTIFICATE_FILE),
             key: path(KEY_FILE),
             combined: path(COMBINED_FILE),
+            restarts: record.restarts,
             error: record.error,
             changed: None,
             name,
@@ -329,6 +342,11 @@ impl Listed {
         let labels = ["Names"].into_iter().chain(std::iter::repeat(""));
         rows.extend(
             labels.zip(self.names.chunks(2)).map(|(label, pair)| format!("{label}\t{}", pair.join(" "))),
+        );
+        rows.extend(
+            self.restarts
+                .iter()
+                .map(|unit| format!("Restarts\t{unit} at each renewal, because it cannot reload")),
         );
         rows.extend(self.error.iter().map(|error| format!("Error\t{error}")));
         table(&rows)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{certificate::Certificate, directory::Directory, servers, trust};
+use super::{certificate::Certificate, directory::Directory, reload::Steps, servers, trust};
 use crate::{
     client::Client,
     host_setup::init::layout::{Layout, stored_secrets},
@@ -21,6 +21,10 @@ pub struct Renewal<'a> {
     client: &'a Client,
     directory: &'a Directory,
     fetched: Option<Fetched>,
+    /// Longest delay of restarts and commands in a rotation. It is zero for a single round.
+    delay_max: Duration,
+    /// The rotation of the newest root, and the end of the delay for it.
+    delay: Option<(u64, Instant)>,
 }
 
 struct Fetched {
@@ -32,6 +36,8 @@ struct Fetched {
 
 /// Pause between two rounds. A round without work reads only files of this host.
 const PAUSE: Duration = Duration::from_secs(5);
+/// Longest random delay of restarts and commands in a rotation, so that the hosts of a service rarely run them together.
+const ROTATION_DELAY: Duration = Duration::from_secs(45);
 const RETRIES: Backoff =
     Backoff::doubling(Duration::from_secs(2), Duration::from_secs(60)).with_jitter(0.5, 1.0);
 /// Time after which the roots are read again, even without a rotation.
@@ -41,12 +47,14 @@ const BLIND_ROOTS_TIME: Duration = Duration::from_secs(10);
 
 impl<'a> Renewal<'a> {
     pub fn new(client: &'a Client, directory: &'a Directory) -> Renewal<'a> {
-        Renewal { client, directory, fetched: None }
+        Renewal { client, directory, fetched: None, delay_max: Duration::ZERO, delay: None }
     }
 
     /// Repeats the rounds until a signal arrives. It never interrupts one.
     pub async fn run(mut self) -> Result<(), String> {
         let mut signals = Signals::listen().map_err(|error| error.to_string())?;
+        // The round after the delay can begin one pause later.
+        self.delay_max = ROTATION_DELAY - PAUSE;
         let mut failures = 0;
         let mut last_errors = Vec::new();
         loop {
@@ -83,8 +91,15 @@ impl<'a> Renewal<'a> {
         let roots = self.fetched.as_ref().map(|fetched| &fetched.roots).filter(|_| is_fresh);
         errors.extend(roots.and_then(|roots| directory.store_issuers(roots).err()));
 
+        if let Some(root) = roots.and_then(|roots| roots.roots.first())
+            && self.delay.is_none_or(|(rotation, _)| rotation != root.rotation)
+        {
+            self.delay = Some((root.rotation, Instant::now() + self.delay_max.mul_f64(fastrand::f64())));
+        }
+        let is_delayed = self.delay.is_some_and(|(_, end)| Instant::now() < end);
+        let in_rotation = if is_delayed { Steps::OnlyReloads } else { Steps::All };
         for certificate in Certificate::all(&directory) {
-            match certificate.keep_current(self.client, roots).await {
+            match certificate.keep_current(self.client, roots, in_rotation).await {
                 Ok(true) => report(format!("Renewed the certificate {}.", certificate.name)),
                 Ok(false) => {}
                 Err(error) => {

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use crate::client::Client;
 use lictor_client::{
     ClientError, Request,
-    status::{Fetched, GatherError, Problem, Source, Status, gather},
+    status::{Fetched, GatherError, ITEMS, Problem, Source, Status, gather},
 };
 
 /// Why there is no status.
@@ -25,7 +25,9 @@ const PROBLEMS_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn read(client: &Client) -> Result<Status, ReadError> {
     let result = match client.read(Request::get("/v1/agent/status")).await {
         // The route is blocked, or there is no datacenter yet.
-        Err(ClientError::Status(403 | 404 | 503, _)) => Box::pin(gather(client)).await.map(Status::judge),
+        Err(ClientError::Status(403 | 404 | 503, _)) => {
+            Box::pin(gather(client, ITEMS)).await.map(Status::judge)
+        }
         result => result.map_err(GatherError::Unreadable),
     };
     match result {

@@ -28,7 +28,7 @@ pub async fn recover_entry(
     let wanted: Value = serde_json::from_str(&saved).context(&context)?;
 
     // The primary datacenter executes the write, so check-and-set needs the index that the entry has there.
-    let primary = primary_datacenter(client).await;
+    let primary = client.find_primary().await;
     let read = Request::get(format!("/v1/config/{kind}/{name}")).with_any("datacenter", primary);
     let current: Option<Value> = if_found(client.read(read).await).context(&context)?;
     let index = current.as_ref().and_then(|entry| entry["ModifyIndex"].as_u64()).unwrap_or(0);
@@ -41,16 +41,6 @@ pub async fn recover_entry(
         }
     }
     print_line(format_args!("{}: {what}", mode.title(decision)))
-}
-
-/// Returns the name of the primary datacenter. `None` if the requests go there anyway, or if it is unknown.
-async fn primary_datacenter(client: &Client) -> Option<String> {
-    let name = match client.primary_datacenter().await {
-        Ok(name) => name,
-        // Without access control, the role cannot move, so the setting of the agent is current.
-        Err(_) => client.agent_info().await.ok()?["Config"]["PrimaryDatacenter"].as_str()?.into(),
-    };
-    Some(name).filter(|name| !name.is_empty())
 }
 
 pub async fn recover_query(client: &Client, source: &Source, name: &str, mode: Mode) -> Outcome {

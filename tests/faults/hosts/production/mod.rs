@@ -125,7 +125,6 @@ fn add_proxy(reader: &mut Reader) {
     reader.command("-add-services").enables("lictor hosts oak | grep shop");
     reader.command("cert issue").enables("lictor cert list | grep shop.service.consul");
     reader.write("haproxy.cfg");
-    reader.write("shop.hcl");
     reader.command("reload haproxy").enables(&format!("curl -sSf --insecure {SHOP}"));
     reader.command("cert root").enables(&request_with_root());
     reader.command("update-ca-certificates").enables(&format!("curl -sSf {SHOP}"));

@@ -5,6 +5,7 @@ pub(super) mod events;
 pub(super) mod health;
 pub(super) mod listeners;
 pub(super) mod member;
+pub(super) mod origins;
 pub(super) mod scrape_targets;
 pub(super) mod sign_in;
 pub(super) mod telemetry;

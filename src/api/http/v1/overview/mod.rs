@@ -47,9 +47,12 @@ pub const SERVICE_ROUTE: Route =
 /// five responses per second.
 const COLLECT_TIME: Duration = Duration::from_millis(200);
 
+/// Maximum number of services, nodes or checks in a list. A status watch reports no further failing ones.
+const LISTED_MAX: usize = 10_000;
+
 async fn overview(call: Call) -> Outcome {
     let search = search_text(&call);
-    let from = |name| range(&call, &search, name);
+    let from = |name| range(&call, &search, name, LISTED_MAX);
     let (services, nodes, checks) = (from("services_from")?, from("nodes_from")?, from("checks_from")?);
     let tag = call.query.get("tag").map(fold);
     let folded = call.query.has("fold").then(|| selection(&call, services, tag.as_deref())).transpose()?;
@@ -144,7 +147,7 @@ fn invalid(name: &str, found: &str, expected: &str) -> HttpError {
 
 async fn service(call: Call) -> Outcome {
     let (key, search) = (fold(call.name("Missing service name")?), search_text(&call));
-    let range = range(&call, &search, "from")?;
+    let range = range(&call, &search, "from", ITEMS_MAX)?;
     let access = if call.query.has("sidecars") { Access::Mesh } else { Access::Direct };
     let scope = Scope::Service { key: key.as_ref().into(), access, checks: true };
     let is_wanted = |it: &&Arc<Instance>| access == Access::Direct || sidecar_for(&it.service).is_some();
@@ -170,7 +173,7 @@ fn shared_tags<'a>(all: &'a [&'a Arc<Instance>]) -> impl Iterator<Item = &'a Tex
 
 async fn node(call: Call) -> Outcome {
     let (name, search) = (call.name("Missing node name")?, search_text(&call));
-    let range = range(&call, &search, "from")?;
+    let range = range(&call, &search, "from", ITEMS_MAX)?;
     call.read(Scope::Overview, |view, json| {
         let Some(entry) = visible_node(view, name) else { return json.null() };
         json.object(|json| {
@@ -206,13 +209,13 @@ fn search_text(call: &Call) -> String {
 }
 
 /// Returns the requested part of a list. The parameter `from` has the number of items before it.
-fn range<'a>(call: &Call, search: &'a str, from: &str) -> Result<ListRange<'a>, HttpError> {
-    let limit = number(call, "limit")?.unwrap_or(ITEMS).min(ITEMS_MAX);
+fn range<'a>(call: &Call, search: &'a str, from: &str, max: usize) -> Result<ListRange<'a>, HttpError> {
+    let limit = number(call, "limit")?.unwrap_or(ITEMS).min(max);
     Ok(ListRange { search, from: number(call, from)?.unwrap_or(0), limit })
 }
 
 /// Returns a parameter that is a number. `None` if it is missing.
-fn number(call: &Call, name: &str) -> Result<Option<usize>, HttpError> {
+pub(super) fn number(call: &Call, name: &str) -> Result<Option<usize>, HttpError> {
     let parse = |text: &str| text.parse().map_err(|_| HttpError::bad(format!("Invalid value for ?{name}")));
     call.query.get(name).map(parse).transpose()
 }

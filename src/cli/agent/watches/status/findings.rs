@@ -7,7 +7,8 @@ use std::{collections::BTreeMap, fmt::Display, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use lictor_catalog::{
-    Access, Catalog, Check, HOST_SHUTDOWN, Health, NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE, fold,
+    Access, Catalog, Check, HOST_SHUTDOWN, Health, NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE, Text,
+    fold,
 };
 use lictor_client::status::{Condition, Problem, ServiceHealth, Status};
 use lictor_cluster::problems::{Code, Kind};
@@ -48,13 +49,16 @@ pub struct Finding {
     pub text: String,
     /// One of these must last for the finding to be reported. Without any, it only keeps a reported outage from ending.
     pub causes: Vec<Cause>,
+    /// Whether only a few failed lookups show it. Its timer runs, but it is not reported unless they continue.
+    pub is_brief: bool,
 }
 
 /// One reason for a finding. Each has its own timer, so that instances which restart one after another do not add up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cause {
-    /// The node and the ID of an instance. Empty for the subject as a whole.
-    pub instance: String,
+    /// The node and the ID of an instance. Both are empty for the subject as a whole.
+    pub node: Text,
+    pub instance: Text,
     /// Whether a planned reboot may be the reason.
     pub is_reboot: bool,
 }
@@ -106,8 +110,8 @@ impl Observation {
         observation
     }
 
-    fn add(&mut self, subject: Subject, text: String, causes: Vec<Cause>) {
-        self.findings.entry(subject).or_insert(Finding { text, causes });
+    fn add(&mut self, subject: Subject, text: String, causes: Vec<Cause>) -> &mut Finding {
+        self.findings.entry(subject).or_insert(Finding { text, causes, is_brief: false })
     }
 
     fn add_services(&mut self, status: &Status, catalog: &Catalog) {
@@ -121,14 +125,19 @@ impl Observation {
         for service in services.items.iter().filter(|service| service.condition != Condition::Healthy) {
             let subject = |group| Subject { service: fold(&service.name).into(), ..Subject::new(group) };
             let causes = failing_instances(catalog, &service.name);
+            let describe =
+                |condition| describe_service(service, condition, failing_node(status, service, &causes));
             if service.condition == Condition::Down {
                 let is_maintenance = causes.is_empty() && service.reasons.is_empty();
                 let is_reboot = !causes.is_empty() && causes.iter().all(|cause| cause.is_reboot);
                 let cause = (!is_maintenance).then(|| Cause::whole(is_reboot));
-                self.add(subject(Group::Down), describe_service(service), Vec::from_iter(cause));
+                self.add(subject(Group::Down), describe("down"), Vec::from_iter(cause)).is_brief =
+                    service.is_brief;
+            }
+            if service.condition == Condition::Down && !service.is_brief {
                 self.add(subject(Group::Degraded), String::new(), Vec::new());
             } else if !causes.is_empty() {
-                self.add(subject(Group::Degraded), describe_service(service), causes);
+                self.add(subject(Group::Degraded), describe("degraded"), causes);
             }
         }
         // After a day, a name without an answer is only a note. That does not resolve its outage.
@@ -208,7 +217,7 @@ impl Subject {
 
 impl Cause {
     fn whole(is_reboot: bool) -> Cause {
-        Cause { instance: String::new(), is_reboot }
+        Cause { is_reboot, ..Cause::default() }
     }
 
     /// Returns the cause for a failing node or instance with these checks. `None` in maintenance mode.
@@ -242,7 +251,7 @@ fn failing_instances(catalog: &Catalog, service: &str) -> Vec<Cause> {
         });
         let checks_of_target = target.into_iter().flat_map(|target| target.checks.iter());
         let cause = Cause::of_checks(instance.all_checks().chain(checks_of_target))?;
-        Some(Cause { instance: format!("{}/{}", instance.node.name, instance.service.id), ..cause })
+        Some(Cause { node: instance.node.name.clone(), instance: instance.service.id.clone(), ..cause })
     });
     causes.take(CAUSES_MAX).collect()
 }
@@ -251,10 +260,16 @@ fn has_failing_instance(catalog: &Catalog, service: &str) -> bool {
     catalog.service(service).is_some_and(|entry| entry.health_counts().is_failing())
 }
 
+/// Returns a node on which the service fails, and not only because of maintenance mode. It is one that the status names.
+fn failing_node<'a>(status: &'a Status, service: &'a ServiceHealth, causes: &[Cause]) -> Option<&'a Text> {
+    let history = status.history.iter().filter(|check| check.service.eq_ignore_ascii_case(&service.name));
+    let mut nodes = service.cause.iter().chain(history).map(|check| &check.node);
+    nodes.find(|node| causes.iter().any(|cause| cause.node == **node))
+}
+
 /// Describes a failing service. It leaves out the output of checks, which may be confidential.
-fn describe_service(service: &ServiceHealth) -> String {
+fn describe_service(service: &ServiceHealth, condition: &str, node: Option<&Text>) -> String {
     let ServiceHealth { name, counts, sidecars, .. } = service;
-    let condition = if service.condition == Condition::Down { "down" } else { "degraded" };
     let mut parts =
         Vec::from_iter(service.reasons.iter().map(|reason| reason.trim_end_matches('.').to_string()));
     for (counts, what) in [(counts, "instances"), (sidecars, "sidecars")] {
@@ -262,7 +277,7 @@ fn describe_service(service: &ServiceHealth) -> String {
             parts.push(format!("{} of {} {what} are healthy", counts.passing, counts.instances));
         }
     }
-    parts.extend(service.cause.as_ref().map(|check| format!("a check fails on {}", check.node)));
+    parts.extend(node.map(|node| format!("a check fails on {node}")));
     format!("{name} is {condition}: {}", parts.join("; "))
 }
 

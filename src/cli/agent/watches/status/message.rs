@@ -10,17 +10,25 @@ use super::{
     tracker::Changes,
 };
 
-/// Maximum size of the lines in `text`. Further lines are only counted, because chats may split a message at 4,000 characters.
-const LINES_BYTES_MAX: usize = 3500;
+/// Maximum size of the lines in `text`. Further lines are only counted, because Discord refuses over 2,000 characters.
+const LINES_BYTES_MAX: usize = 1800;
 /// Maximum size of one line in `text`. The rest is left out.
 const LINE_BYTES_MAX: usize = 1000;
 
 pub fn of_changes(datacenter: &str, node: &str, changes: &Changes) -> String {
-    let Changes { failing, resolved, open } = changes;
-    let title = format!("{} new, {} resolved, {open} failing now", failing.len(), resolved.len());
+    let Changes { failing, resolved, .. } = changes;
     let mut lines = Vec::from_iter(failing.iter().map(|(_, text)| format!("FAILING   {text}")));
     lines.extend(resolved.iter().map(|(_, text)| format!("RESOLVED  {text}")));
-    body(datacenter, node, &title, &lines, changes).to_string()
+    body(datacenter, node, &title(changes), &lines, changes).to_string()
+}
+
+/// Returns the smallest message about these changes, for a receiver that has refused the whole one.
+pub fn only_title(changes: &Changes) -> String {
+    json!({"text": format!("lictor: {}", title(changes))}).to_string()
+}
+
+fn title(Changes { failing, resolved, open }: &Changes) -> String {
+    format!("{} new, {} resolved, {open} failing now", failing.len(), resolved.len())
 }
 
 pub fn test(datacenter: &str, node: &str) -> String {
@@ -109,10 +117,14 @@ mod tests {
 
     #[test]
     fn long_message_fits_into_one_post() {
+        for length in 0..300 {
+            let text = message(&"a".repeat(length), 200)["text"].as_str().unwrap().to_string();
+            assert!(text.len() <= 2000, "{text}");
+        }
         let message = message(&"@".repeat(5000), 50);
         let text = message["text"].as_str().unwrap();
         assert!(
-            text.len() < 4000 && text.ends_with("…\n... and 47 more; run 'lictor status'\n```"),
+            text.len() < 2000 && text.ends_with("…\n... and 49 more; run 'lictor status'\n```"),
             "{text}"
         );
         assert_eq!(message["Failing"].as_array().unwrap().len(), 50);

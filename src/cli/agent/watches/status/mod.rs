@@ -3,6 +3,7 @@
 //! Each round turns the status into [`findings`]. The [`tracker`] decides when a [`message`] is due, and [`sender`] selects the
 //! server that sends it.
 
+mod failures;
 mod findings;
 mod message;
 pub mod sender;
@@ -27,7 +28,7 @@ use crate::client::{Client, Visibility};
 use lictor_agent::TestWatches;
 use lictor_catalog::Subscribe;
 use lictor_check::Trust;
-use lictor_client::{Request, routes::WatchTest, status::Status};
+use lictor_client::{ClientError, Request, routes::WatchTest, status::Status};
 use lictor_cluster::{Cluster, Identity, problems::Code};
 use lictor_config::{Handler, Watch, WatchTarget};
 use lictor_io::{clock::now, driver::Driver, pace::SLOW, supervisor::Job};
@@ -54,7 +55,7 @@ pub(super) async fn run(context: &Context, watch: &Watch, client: &Client) {
     let round = async || {
         client.use_token(&context.token(watch).0);
         let (observation, duty) = if context.is_server() {
-            let status = client.read::<Status>(Request::get("/v1/agent/status").deadline(READ_TIMEOUT)).await;
+            let status = read_status(client).await;
             warn_if_hidden(&watch.target, client.visibility(), &mut visibility);
             let observation = match &status {
                 Ok(status) => Observation::of_status(status, &cluster.alias_targets().catalog()),
@@ -72,6 +73,17 @@ pub(super) async fn run(context: &Context, watch: &Watch, client: &Client) {
         file.save(tracker.reported()).await;
     };
     Driver::new(cluster.supervisor(), "watching the status").every(SLOW).run(round).await;
+}
+
+/// Reads the status with all failing services and nodes, even if its usual lists are too short for them.
+async fn read_status(client: &Client) -> Result<Status, ClientError> {
+    let request = || Request::get("/v1/agent/status").deadline(READ_TIMEOUT);
+    let status: Status = client.read(request()).await?;
+    let Status { service_health: services, nodes, .. } = &status;
+    if services.failing <= services.items.len() && nodes.failing <= nodes.items.len() {
+        return Ok(status);
+    }
+    client.read(request().with("limit", services.failing.max(nodes.failing).to_string())).await
 }
 
 /// Returns the function with which the agent sends a test message through its status watches.
@@ -112,7 +124,14 @@ async fn send_due(tracker: &mut Tracker, context: &Context, handler: &Handler, d
     if let Some(changes) = tracker.due(now()) {
         let identity = cluster.identity();
         let json = message::of_changes(&identity.datacenter, &identity.node_name, &changes);
-        match deliver(handler, json, cluster.alias_targets().catalog().index().max(1), &context.trust).await {
+        let index = cluster.alias_targets().catalog().index().max(1);
+        let mut result = deliver(handler, json, index, &context.trust).await;
+        // The receiver would refuse this content for ever, and so block all later messages.
+        if let Err(error @ HandlerError::Status { code: 400 | 413, .. }) = &result {
+            tracing::warn!(%error, "the receiver of a status watch refuses a message, so it gets only the title");
+            result = deliver(handler, message::only_title(&changes), index, &context.trust).await;
+        }
+        match result {
             Ok(()) => {
                 tracing::info!(receiver = %handler, "a status watch has sent a message");
                 tracker.delivered(now());

@@ -1,8 +1,8 @@
 //! Decides when a status watch sends a message, and what it contains. It does no I/O.
 //!
 //! ```text
-//! Suspected ─a cause has lasted─> Begun ─delivered─> Reported ─gone for a minute─> Ended ─delivered─> forgotten
-//!                                   └─────────────────gone for a minute──────────────^
+//! Suspected ─a cause lasts or repeats─> Begun ─delivered─> Reported ─stays gone─> Ended ─delivered─> forgotten
+//!                                         └───────────────stays gone────────────────^
 //! ```
 //!
 //! Every server tracks all outages, so that it can take over from the sender. A message is built from the current states for each
@@ -15,7 +15,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::findings::{Cause, Finding, Observation, Subject};
+use super::{
+    failures::{Failures, REPEAT_TIME},
+    findings::{Cause, Finding, Group, Observation, Subject},
+};
 
 #[derive(Default)]
 pub struct Tracker {
@@ -58,8 +61,8 @@ pub struct Reported {
 const SETTLE_TIME: Duration = Duration::from_secs(60);
 /// Time for which a host that was shut down, or another datacenter, may be away. It is reported after that.
 const REBOOT_TIME: Duration = Duration::from_secs(5 * 60);
-/// Longest recovery that does not restart the timer of a failure.
-const FLAP_TIME: Duration = Duration::from_secs(15);
+/// Longest time for which a service must be stable after repeated failures. It is twice their longest pause, up to this.
+const STABLE_TIME_MAX: Duration = Duration::from_secs(5 * 60);
 /// Shortest time between two messages of an agent, and longest time for which a message waits for further changes.
 const COLLECT_TIME: Duration = Duration::from_secs(60);
 /// Pause after a failed delivery. Retries never stop.
@@ -67,14 +70,16 @@ const RETRY_PAUSE: Duration = Duration::from_secs(30);
 /// Time after which a server assumes that the sender has delivered a change. If it takes over earlier, it repeats the change.
 const HANDOVER_TIME: Duration = Duration::from_secs(3 * 60);
 /// Maximum number of outages that a watch tracks. Further ones wait until the end of others has been delivered.
-const OUTAGES_MAX: usize = 1000;
+const OUTAGES_MAX: usize = 20_000;
 
 #[derive(Default)]
 struct Outage {
     state: State,
     text: String,
-    causes: BTreeMap<Cause, Seen>,
+    causes: BTreeMap<Cause, Failures>,
     gone_since: Option<Instant>,
+    /// Time for which the end must last after repeated failures. Zero for other outages.
+    stable_time: Duration,
     /// Whether this agent has reported the start. It then reports the end too, because the next sender may not know the outage.
     is_own: bool,
 }
@@ -86,11 +91,6 @@ enum State {
     Begun(Instant),
     Reported,
     Ended(Instant),
-}
-
-struct Seen {
-    first: Instant,
-    last: Instant,
 }
 
 impl Tracker {
@@ -119,6 +119,12 @@ impl Tracker {
     pub fn observe(&mut self, mut observation: Observation, duty: Duty, now: Instant) {
         self.duty = duty;
         self.delegated_since = (duty == Duty::OtherDelivers).then(|| self.delegated_since.unwrap_or(now));
+        if self.outages.len() + observation.findings.len() > OUTAGES_MAX {
+            // Present failures matter more than the memory of earlier ones.
+            self.outages.retain(|_, outage| {
+                outage.state != State::Suspected || outage.causes.values().any(Failures::is_current)
+            });
+        }
         for subject in observation.findings.keys() {
             if self.outages.len() < OUTAGES_MAX {
                 self.outages.entry(subject.clone()).or_default();
@@ -126,11 +132,11 @@ impl Tracker {
         }
         self.outages.retain(|subject, outage| {
             match observation.findings.remove(subject) {
-                Some(finding) => outage.note_failure(finding, now),
+                Some(finding) => outage.note_failure(&subject.group, finding, now),
                 None if observation.covers(subject) => outage.note_recovery(now),
                 None => outage.gone_since = None,
             }
-            outage.causes.retain(|_, seen| now <= seen.last + FLAP_TIME);
+            outage.causes.retain(|_, failures| failures.expire(now));
 
             if let (Some(changed), Some(delegated)) = (outage.changed_at(), self.delegated_since)
                 && !outage.is_own
@@ -179,26 +185,48 @@ impl Tracker {
 }
 
 impl Outage {
-    fn note_failure(&mut self, finding: Finding, now: Instant) {
+    fn note_failure(&mut self, group: &Group, finding: Finding, now: Instant) {
         self.gone_since = None;
-        // The message about the end repeats the text that was reported.
-        if self.state != State::Reported && !finding.causes.is_empty() {
-            self.text = finding.text;
+        if finding.causes.is_empty() {
+            return;
         }
+
+        // Time the causes. Only those of services add up, because each step of a rolling restart can raise the same problem.
+        let mut has_lasted = false;
+        let mut longest_pause = None;
         for cause in finding.causes {
             let patience = if cause.is_reboot { REBOOT_TIME } else { SETTLE_TIME };
-            let seen = self.causes.entry(cause).or_insert(Seen { first: now, last: now });
-            seen.last = now;
-            if now >= seen.first + patience && !self.is_open() {
-                self.state = State::Begun(now);
+            let adds_up = matches!(group, Group::Down | Group::Degraded) && !cause.is_reboot;
+            let failures = self.causes.entry(cause).or_default();
+            has_lasted |= failures.add(now) >= patience;
+            if adds_up {
+                longest_pause = longest_pause.max(failures.longest_pause(SETTLE_TIME));
             }
+        }
+        if let Some(pause) = longest_pause {
+            self.stable_time = self.stable_time.max(2 * pause).min(STABLE_TIME_MAX);
+        }
+
+        // The message about the end repeats the text that was reported.
+        if self.state != State::Reported {
+            self.text = finding.text;
+            if longest_pause.is_some() {
+                self.text +=
+                    &format!("; it has failed repeatedly within {} minutes", REPEAT_TIME.as_secs() / 60);
+            }
+        }
+        if (has_lasted || longest_pause.is_some()) && !finding.is_brief && !self.is_open() {
+            self.state = State::Begun(now);
         }
     }
 
     fn note_recovery(&mut self, now: Instant) {
         let since = *self.gone_since.get_or_insert(now);
-        if self.is_open() && now >= since + SETTLE_TIME {
+        if self.is_open() && now >= since + SETTLE_TIME.max(self.stable_time) {
             self.state = State::Ended(now);
+            // The next deployment must not count as a further failure.
+            self.causes.clear();
+            self.stable_time = Duration::ZERO;
         }
     }
 
@@ -223,7 +251,9 @@ impl Outage {
     /// Returns whether a timer runs that will add this outage to a message.
     fn is_about_to_change(&self) -> bool {
         match self.state {
-            State::Suspected => self.causes.keys().any(|cause| !cause.is_reboot),
+            State::Suspected => {
+                self.causes.iter().any(|(cause, failures)| failures.is_current() && !cause.is_reboot)
+            }
             State::Reported => self.gone_since.is_some(),
             State::Begun(_) | State::Ended(_) => false,
         }
@@ -232,16 +262,27 @@ impl Outage {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::findings::Group, *};
+    use super::*;
     use lictor_io::clock::now;
 
     /// Each case has a title, a course, and the messages with their seconds. A step of the course applies from its second until
     /// the next step. It names failing services, each with an optional cause after a slash, and conditions in capitals.
+    /// An asterisk replaces the remark about repeated failures.
     const CASES: &str = "
         an outage and its end are sent once    | 0 a, 500                         | 60 +a, 560 -a
         a short failure is not sent            | 0 a, 60                          |
         separate short failures do not add up  | 0 a, 40, 60 a, 100               |
         a flapping failure is one outage       | 0 a, 30, 40 a, 100, 150 a, 200   | 60 +a, 260 -a
+        a crash loop is one outage             | 0 a, 40, 70 a, 110, 130 a, 180, 200 a, 240 | 130 +a*, 320 -a*
+        a slow crash loop is one outage        | 0 a, 40, 140 a, 180, 280 a, 320, 420 a, 460 | 280 +a*, 680 -a*
+        three restarts are too short           | 0 a, 10, 50 a, 60, 100 a, 110    |
+        rare failures do not add up            | 0 a, 40, 350 a, 390, 700 a, 740  |
+        reboots do not add up                  | 0 a/reboot, 40, 70 a/reboot, 110, 140 a/reboot, 180 |
+        problems do not add up                 | 0 a PROBLEM, 40, 70 a PROBLEM, 110, 140 a PROBLEM, 180 |
+        two rolling deployments are not sent   | 0 a/1, 50 a/2, 100 a/1, 150 a/2, 200 |
+        deployments after an outage are not sent | 0 a, 100, 200 a, 240, 280 a, 320 | 60 +a, 160 -a
+        brief lookups are not sent             | 0 a BRIEF, 300                   |
+        lookups are sent once they have lasted | 0 a BRIEF, 70 a, 300             | 70 +a, 360 -a
         instances have separate timers         | 0 a/1, 50 a/2, 100 a/3, 150      |
         changes in a minute share a message    | 0 a, 50 a b, 300 b, 350          | 110 +a +b, 410 -a -b
         collecting ends after a minute         | 0 a, 50 a b/1, 100 a b/2, 150 a  | 120 +a
@@ -269,12 +310,19 @@ mod tests {
         observation.truncated.extend(words.contains(&"TRUNCATED").then_some(Group::Down));
         for word in words.iter().filter(|word| word.starts_with(char::is_lowercase)) {
             let (service, cause) = word.split_once('/').unwrap_or((word, ""));
-            let cause =
-                (cause != "none").then(|| Cause { instance: cause.into(), is_reboot: cause == "reboot" });
-            let subject = Subject { service: service.into(), ..Subject::new(Group::Down) };
-            observation
-                .findings
-                .insert(subject, Finding { text: service.into(), causes: Vec::from_iter(cause) });
+            let cause = (cause != "none").then(|| Cause {
+                instance: cause.into(),
+                is_reboot: cause == "reboot",
+                ..Cause::default()
+            });
+            let group = if words.contains(&"PROBLEM") { Group::Problem(String::new()) } else { Group::Down };
+            let subject = Subject { service: service.into(), ..Subject::new(group) };
+            let finding = Finding {
+                text: service.into(),
+                causes: Vec::from_iter(cause),
+                is_brief: words.contains(&"BRIEF"),
+            };
+            observation.findings.insert(subject, finding);
         }
         observation
     }
@@ -307,7 +355,7 @@ mod tests {
             message.extend(changes.resolved.iter().map(|(_, text)| format!(" -{text}")));
             messages.push(message);
         }
-        messages.join(", ")
+        messages.join(", ").replace("; it has failed repeatedly within 10 minutes", "*")
     }
 
     #[test]
@@ -324,10 +372,13 @@ mod tests {
     }
 
     #[test]
-    fn number_of_outages_is_limited() {
+    fn number_of_outages_is_limited_and_past_failures_give_way() {
         let names = Vec::from_iter((0..=OUTAGES_MAX).map(|number| format!("a{number}")));
         let mut tracker = Tracker::default();
         tracker.observe(observation(&Vec::from_iter(names.iter().map(String::as_str))), Duty::Sends, now());
         assert_eq!(tracker.outages.len(), OUTAGES_MAX);
+        tracker.observe(observation(&[]), Duty::Sends, now() + SETTLE_TIME);
+        tracker.observe(observation(&["b"]), Duty::Sends, now() + SETTLE_TIME);
+        assert_eq!(Vec::from_iter(tracker.outages.keys().map(|subject| &subject.service)), ["b"]);
     }
 }
