@@ -85,7 +85,9 @@ pub use index::address_index::registered_ip;
 pub use index::group::{Chunk, HealthCounts, Instance, ServiceEntry};
 pub use model::blob::Blob;
 pub use model::filter_fields::{CatalogService, HealthCheck, HealthService, NodeRecord, ServiceRecord};
-pub use model::maintenance::{HOST_SHUTDOWN, NODE_MAINTENANCE, SERVICE_MAINTENANCE, output_or_reason};
+pub use model::maintenance::{
+    HOST_SHUTDOWN, NODE_MAINTENANCE, SERVICE_MAINTENANCE, is_maintenance_id, output_or_reason,
+};
 pub use model::map::Map;
 pub use model::meta::{InvalidMeta, check_meta};
 pub use model::name::{check_visible, is_printable};

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use super::write::Write;
 use crate::{
-    Catalog, Check, Key, NODE_MAINTENANCE, Node, NodeEntry, SERF_HEALTH, SERVICE_MAINTENANCE, SOURCE_KEY,
-    Service, fold, fold_key,
+    Catalog, Check, Key, Node, NodeEntry, SERF_HEALTH, SOURCE_KEY, Service, fold, fold_key, is_maintenance_id,
 };
 
 impl Catalog {
@@ -66,7 +65,7 @@ impl Write<'_> {
             })
         };
         let mut changed = Vec::new();
-        for saved in saved.all_checks().filter(|check| !(is_maintenance(check) && has_owner(check))) {
+        for saved in saved.all_checks().filter(|check| !(is_maintenance_id(&check.id) && has_owner(check))) {
             let mut check = Check::clone(saved);
             let former = surplus.remove(&fold_key(&check.id));
             if let Some(former) = former {
@@ -81,15 +80,11 @@ impl Write<'_> {
                 changed.push(check);
             }
         }
-        for check in surplus.values().filter(|check| !is_maintenance(check)) {
+        for check in surplus.values().filter(|check| !is_maintenance_id(&check.id)) {
             self.remove_check(node, &check.id);
         }
         self.put_checks(node, changed);
     }
-}
-
-fn is_maintenance(check: &Check) -> bool {
-    *check.id == *NODE_MAINTENANCE || check.id.starts_with(SERVICE_MAINTENANCE)
 }
 
 /// Returns whether the status of a check comes from a probe or a proxy's stream, and not from an operator.

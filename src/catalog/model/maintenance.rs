@@ -10,8 +10,12 @@ pub const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 /// agents and Consul's clients treat it as maintenance mode.
 pub const HOST_SHUTDOWN: &str = "_service_maintenance:_host_shutdown";
 
+/// Returns whether the check with this ID means maintenance mode or a shutdown, and not for a failure.
+pub fn is_maintenance_id(id: &str) -> bool {
+    id == NODE_MAINTENANCE || id.starts_with(SERVICE_MAINTENANCE)
+}
+
 /// Returns the output of a check. For maintenance mode, returns the notes, which contain the reason.
 pub fn output_or_reason(check: &Check) -> &Text {
-    let is_maintenance = *check.id == *NODE_MAINTENANCE || check.id.starts_with(SERVICE_MAINTENANCE);
-    if is_maintenance { &check.notes } else { &check.output }
+    if is_maintenance_id(&check.id) { &check.notes } else { &check.output }
 }

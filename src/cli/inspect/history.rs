@@ -7,7 +7,7 @@ use crate::{
     failure::{Failure, Outcome, ResultExt},
     output::{count, print, print_error, print_json, table},
 };
-use lictor_catalog::{ChangeCause, Level};
+use lictor_catalog::{ChangeCause, Level, is_maintenance_id};
 use lictor_client::{
     ClientError, Request,
     routes::{
@@ -52,9 +52,9 @@ pub fn summary(all: &[CheckHistory], service: &ServiceHealth, now: Time) -> Opti
     let failure = service.cause.as_ref();
     let flapping = most_flapping(&checks);
     let failure_text = failure.map(|first| {
-        let has_others = checks.iter().any(|check| check.status == first.status && check.node != first.node);
+        let has_others = checks.iter().any(|check| state(check) == state(first) && check.node != first.node);
         let others = if has_others { ", and on other nodes" } else { "" };
-        format!("{} on {} {}{others}", first.status.as_str(), first.node, since(first, now, ""))
+        format!("{} on {} {}{others}", state(first), first.node, since(first, now, ""))
     });
     let flapping_text = flapping.map(|check| match failure.is_some_and(|first| first.node == check.node) {
         true => format!("flapping: {}", flaps(check)),
@@ -68,8 +68,7 @@ pub fn notes(all: &[CheckHistory], is_shown: impl Fn(&str, &str) -> bool, now: T
     let mut checks = Vec::from_iter(all.iter().filter(|check| is_shown(&check.node, &check.instance)));
     checks.sort_by_key(|check| (&check.node, &check.instance));
     let note = |checks: &[&CheckHistory]| {
-        let failure =
-            first_failure(checks).map(|it| format!("{} {}", it.status.as_str(), since(it, now, " UTC")));
+        let failure = first_failure(checks).map(|it| format!("{} {}", state(it), since(it, now, " UTC")));
         let flapping = most_flapping(checks).map(|check| format!("flapping: {}", flaps(check)));
         let states = Vec::from_iter(failure.into_iter().chain(flapping));
         format!("{} on {} is {}", checks[0].instance, checks[0].node, states.join("; "))
@@ -218,6 +217,10 @@ fn first_failure<'a>(checks: &[&'a CheckHistory]) -> Option<&'a CheckHistory> {
 
 fn most_flapping<'a>(checks: &[&'a CheckHistory]) -> Option<&'a CheckHistory> {
     checks.iter().copied().filter(|check| check.flaps > 0).max_by_key(|check| check.flaps)
+}
+
+fn state(check: &CheckHistory) -> &'static str {
+    if is_maintenance_id(&check.check) { "in maintenance" } else { check.status.as_str() }
 }
 
 fn since(check: &CheckHistory, now: Time, zone: &str) -> String {

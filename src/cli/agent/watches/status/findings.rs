@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, fmt::Display, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use lictor_catalog::{
-    Access, Catalog, Check, HOST_SHUTDOWN, Health, NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE, Text,
-    fold,
+    Access, Catalog, Check, HOST_SHUTDOWN, Health, NODE_MAINTENANCE, SERF_HEALTH, Text, fold,
+    is_maintenance_id,
 };
 use lictor_client::status::{Condition, Problem, ServiceHealth, Status};
 use lictor_cluster::problems::{Code, Kind};
@@ -226,7 +226,7 @@ impl Cause {
         for check in checks {
             if *check.id == *HOST_SHUTDOWN {
                 is_reboot = true;
-            } else if *check.id == *NODE_MAINTENANCE || check.id.starts_with(SERVICE_MAINTENANCE) {
+            } else if is_maintenance_id(&check.id) {
                 return None;
             }
         }
