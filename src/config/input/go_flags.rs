@@ -5,7 +5,10 @@
 
 use std::{any::TypeId, error::Error, num::ParseIntError, slice};
 
-use clap::{Arg, ArgAction, ArgMatches, Command, error::ContextKind};
+use clap::{
+    Arg, ArgAction, ArgMatches, Command,
+    error::{ContextKind, ErrorKind},
+};
 
 /// Error for an invalid command line, in Go's wording.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -19,6 +22,8 @@ pub enum FlagError {
     Value { argument: String, value: String, fault: String },
     #[error("Too many arguments (expected {expected}, got {found}){hint}")]
     TooMany { expected: String, found: usize, hint: &'static str },
+    #[error("Missing arguments: {0}")]
+    Missing(String),
     #[error("{0} cannot be combined with {1}")]
     Conflict(String, String),
     /// The user requested help.
@@ -48,6 +53,9 @@ pub fn parse(
     root.try_get_matches_from(subcommand.iter().chain(&arguments)).map_err(|error| {
         let context = |kind| error.get(kind).map_or(String::new(), ToString::to_string);
         let argument = context(ContextKind::InvalidArg);
+        if error.kind() == ErrorKind::MissingRequiredArgument {
+            return FlagError::Missing(argument.replace("--", "-"));
+        }
         let argument = match argument.strip_prefix("--").and_then(|flag| flag.split([' ', '=']).next()) {
             Some(flag) => format!("flag -{flag}"),
             None => argument,
