@@ -19,7 +19,9 @@ pub enum Steps {
 /// Why `-reload` cannot use a unit.
 #[derive(Debug, thiserror::Error)]
 pub enum UnitError {
-    #[error("-reload: systemd has no usable unit {0}; check its name with `systemctl list-unit-files`")]
+    #[error(
+        "-reload: systemd has no usable unit {0}; check its name with `systemctl list-unit-files`, or use -command for a program without one"
+    )]
     Missing(String),
     #[error(
         "-reload: the unit {0} cannot reload; use -command with a line that makes the program load its files, or with 'systemctl try-restart {0}' if it may be restarted at each renewal"

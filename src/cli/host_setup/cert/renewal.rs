@@ -21,10 +21,16 @@ pub struct Renewal<'a> {
     client: &'a Client,
     directory: &'a Directory,
     fetched: Option<Fetched>,
-    /// Longest delay of restarts and commands in a rotation. It is zero for a single round.
-    delay_max: Duration,
+    delay: Delay,
+}
+
+/// The delay of restarts and commands in a rotation.
+#[derive(Default)]
+struct Delay {
+    /// It is zero for a single round.
+    longest: Duration,
     /// The rotation of the newest root, and the end of the delay for it.
-    delay: Option<(u64, Instant)>,
+    drawn: Option<(u64, Instant)>,
 }
 
 struct Fetched {
@@ -47,14 +53,14 @@ const BLIND_ROOTS_TIME: Duration = Duration::from_secs(10);
 
 impl<'a> Renewal<'a> {
     pub fn new(client: &'a Client, directory: &'a Directory) -> Renewal<'a> {
-        Renewal { client, directory, fetched: None, delay_max: Duration::ZERO, delay: None }
+        Renewal { client, directory, fetched: None, delay: Delay::default() }
     }
 
     /// Repeats the rounds until a signal arrives. It never interrupts one.
     pub async fn run(mut self) -> Result<(), String> {
         let mut signals = Signals::listen().map_err(|error| error.to_string())?;
         // The round after the delay can begin one pause later.
-        self.delay_max = ROTATION_DELAY - PAUSE;
+        self.delay.longest = ROTATION_DELAY - PAUSE;
         let mut failures = 0;
         let mut last_errors = Vec::new();
         loop {
@@ -91,13 +97,8 @@ impl<'a> Renewal<'a> {
         let roots = self.fetched.as_ref().map(|fetched| &fetched.roots).filter(|_| is_fresh);
         errors.extend(roots.and_then(|roots| directory.store_issuers(roots).err()));
 
-        if let Some(root) = roots.and_then(|roots| roots.roots.first())
-            && self.delay.is_none_or(|(rotation, _)| rotation != root.rotation)
-        {
-            self.delay = Some((root.rotation, Instant::now() + self.delay_max.mul_f64(fastrand::f64())));
-        }
-        let is_delayed = self.delay.is_some_and(|(_, end)| Instant::now() < end);
-        let in_rotation = if is_delayed { Steps::OnlyReloads } else { Steps::All };
+        let rotation = roots.and_then(|roots| roots.roots.first()).map(|root| root.rotation);
+        let in_rotation = self.delay.steps(rotation, Instant::now(), fastrand::f64());
         for certificate in Certificate::all(&directory) {
             match certificate.keep_current(self.client, roots, in_rotation).await {
                 Ok(true) => report(format!("Renewed the certificate {}.", certificate.name)),
@@ -135,5 +136,41 @@ impl<'a> Renewal<'a> {
         let is_present = !roots.current().is_empty();
         self.fetched = Some(Fetched { roots, rotation, expiry: Instant::now() + time });
         Ok(is_present)
+    }
+}
+
+impl Delay {
+    /// Returns the steps that may run now. A new `rotation` starts a delay of the share `random` of the longest one.
+    fn steps(&mut self, rotation: Option<u64>, now: Instant, random: f64) -> Steps {
+        if let Some(rotation) = rotation
+            && self.drawn.is_none_or(|(known, _)| known != rotation)
+        {
+            self.drawn = Some((rotation, now + self.longest.mul_f64(random)));
+        }
+        if self.drawn.is_some_and(|(_, end)| now < end) { Steps::OnlyReloads } else { Steps::All }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_rotation_draws_one_delay() {
+        let start = Instant::now();
+        let mut delay = Delay { longest: Duration::from_secs(40), drawn: None };
+        for (second, rotation, random, may_restart) in [
+            (0, None, 1.0, true),
+            (0, Some(1), 0.5, false),
+            (19, None, 0.0, false),
+            (20, Some(1), 1.0, true),
+            (30, Some(2), 1.0, false),
+            (69, Some(2), 0.0, false),
+            (70, None, 1.0, true),
+        ] {
+            let steps = delay.steps(rotation, start + Duration::from_secs(second), random);
+            assert_eq!(steps == Steps::All, may_restart, "at {second} s");
+        }
+        assert!(Delay::default().steps(Some(1), start, 1.0) == Steps::All, "a single round must not wait");
     }
 }
