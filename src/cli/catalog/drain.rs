@@ -47,6 +47,11 @@ impl Drain<'_> {
         Err(Failure::new(format!("Maintenance mode was disabled again: {reason}")))
     }
 
+    /// Gets the leader's permit, or returns why there is none.
+    pub async fn objection(&self) -> Option<String> {
+        self.ask_leader().await.err().map(describe)
+    }
+
     async fn ask_leader(&self) -> Result<(), ClientError> {
         let instance = (!self.instance.is_empty()).then(|| self.instance.to_string());
         let request =

@@ -3,11 +3,11 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::near_names::warn_of_typos;
+use super::near_names::{service_names, warn_of_typos};
 use crate::{
     client::Client,
     failure::{Failure, Outcome, ResultExt},
-    output::print,
+    output::{print, print_error},
 };
 use lictor_catalog::config_entry::{ConfigEntry, EmptyName};
 use lictor_client::{ClientError, Request};
@@ -23,7 +23,9 @@ pub struct MayBeEmpty {
 }
 
 pub async fn may_be_empty(mut client: Client, MayBeEmpty { name, undo }: MayBeEmpty) -> Outcome {
-    warn_of_typos(&client, &[&name.service]).await;
+    if !undo {
+        warn_of_mistakes(&client, &name).await;
+    }
     // Another datacenter has only a copy of the entry, with another index.
     let primary = client.find_primary().await;
     client.prefer_datacenter(primary);
@@ -61,6 +63,17 @@ pub async fn may_be_empty(mut client: Client, MayBeEmpty { name, undo }: MayBeEm
         print(format_args!("No name of {service} may be empty."))
     } else {
         print(format_args!("These names may be empty: {}.{service}", labels.join(&format!(".{service}, "))))
+    }
+}
+
+/// An unknown service is no mistake by itself, because it may have been scaled to zero.
+async fn warn_of_mistakes(client: &Client, EmptyName { service, label }: &EmptyName) {
+    let services = service_names(client).await;
+    match label {
+        Some(label) if services.contains(label) && !services.contains(service) => print_error(format_args!(
+            "Warning: no service {service:?} is registered; the service comes last, as in TAG.{label}, and without a datacenter"
+        )),
+        _ => warn_of_typos(client, &[service]).await,
     }
 }
 

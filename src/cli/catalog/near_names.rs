@@ -64,7 +64,7 @@ async fn service_of(client: &Client, id: &str) -> Option<String> {
     contained.or_else(|| nearest(id, names)).map(String::from)
 }
 
-async fn service_names(client: &Client) -> Vec<String> {
+pub async fn service_names(client: &Client) -> Vec<String> {
     client.omit_hidden_warning();
     let services = client.read::<BTreeMap<String, IgnoredAny>>(Request::get("/v1/catalog/services")).await;
     services.unwrap_or_default().into_keys().collect()

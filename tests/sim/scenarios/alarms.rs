@@ -15,6 +15,7 @@ scenarios![
     few_lookups_of_a_deleted_service_send_nothing,
     printed_command_allows_an_empty_tag_and_keeps_the_entry,
     other_datacenter_declares_an_empty_name,
+    mistyped_empty_name_has_a_warning,
     receiver_that_refuses_a_large_message_gets_its_title,
     each_of_many_failing_services_is_counted_and_sent,
     message_does_not_blame_an_instance_in_maintenance,
@@ -134,6 +135,19 @@ fn other_datacenter_declares_an_empty_name() {
     }
 }
 
+fn mistyped_empty_name_has_a_warning() {
+    let oak = Site::joined("oak", &[]);
+    oak.define(&json!({"name": "shop", "tags": ["blue"]}));
+    sleep(5);
+    for (name, advice) in
+        [("blue.shop", ""), ("worker", ""), ("shop.blue", "as in TAG.shop"), ("shpo", "did you mean shop?")]
+    {
+        let finished = oak.run(&["services", "may-be-empty", name]);
+        assert!(finished.is_success() && finished.stderr.contains(advice), "{name}: {}", finished.text());
+        assert_eq!(finished.stderr.is_empty(), advice.is_empty(), "{name}: {}", finished.text());
+    }
+}
+
 fn receiver_that_refuses_a_large_message_gets_its_title() {
     let oak = Site::joined("oak", &[]);
     let webhook = watch_status([&oak]);
@@ -187,4 +201,9 @@ fn message_does_not_blame_an_instance_in_maintenance() {
     oak.run(&["maint", "-enable", "-service=api"]).success();
     let text = webhook.wait_for("+down api")["text"].to_string();
     assert!(text.contains("a check fails on fir"), "{text}");
+    let text = oak.run(&["explain", "api"]).stdout;
+    assert!(
+        text.contains("on oak is in maintenance since") && text.contains("on fir is critical since"),
+        "{text}"
+    );
 }

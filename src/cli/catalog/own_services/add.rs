@@ -151,32 +151,18 @@ impl Add {
 
         let explanation =
             explain(client, &host.dns_name(&self.name)).await.map_err(|error| error.to_string())?;
-        let cause = match explanation.instances.iter().find(|instance| host.has(instance, &self.name)) {
-            Some(instance) if !is_in_dns(instance) => Some(instance.reason.as_str()),
-            Some(instance)
-                if instance.port == self.port
-                    && instance.tags == self.tag
-                    && state <= InstanceState::Warning =>
-            {
-                None
-            }
+        let own = explanation.instances.iter().find(|instance| host.has(instance, &self.name));
+        let is_current = match own {
+            Some(instance) => instance.port == self.port && instance.tags == self.tag,
             // The explanation of a large service omits only instances that are in DNS.
-            None if explanation.instances.len() < explanation.instances_total
-                && state <= InstanceState::Warning =>
-            {
-                None
-            }
-            _ => {
-                Some("the servers do not have its current state; `lictor status` shows whether they respond")
-            }
+            None => explanation.instances.len() < explanation.instances_total,
         };
-        match cause {
-            Some(cause) => Err(explanation
-                .notes
-                .iter()
-                .fold(cause.into(), |text, note| format!("{text}\nNote: {note}."))),
-            None => Ok(()),
-        }
+        let cause = match own.filter(|instance| !is_in_dns(instance)) {
+            Some(instance) => instance.reason.as_str(),
+            None if is_current && state <= InstanceState::Warning => return Ok(()),
+            None => "the servers do not have its current state; `lictor status` shows whether they respond",
+        };
+        Err(explanation.notes.iter().fold(cause.into(), |text, note| format!("{text}\nNote: {note}.")))
     }
 }
 

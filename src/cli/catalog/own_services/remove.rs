@@ -103,11 +103,8 @@ async fn confirm(client: &Client, host: &Host, id: &str) -> Outcome {
     let warning = match users::read(client, &explanation).await {
         Some(users) if users.total == 0 => return Ok(()),
         Some(users) => {
-            let Some(name) = find_last_name(client, host, id, &users).await else { return Ok(()) };
-            format!(
-                "This is the last instance of {name}, and the service is in use.\n\n{}\n",
-                users::text(&users)
-            )
+            let Some(objection) = find_objection(client, host, id, &users).await else { return Ok(()) };
+            format!("The service is in use, and {objection}.\n\n{}\n", users::text(&users))
         }
         None => "No server says whether this service is in use.".into(),
     };
@@ -126,8 +123,8 @@ async fn confirm(client: &Client, host: &Host, id: &str) -> Outcome {
     Ok(())
 }
 
-/// Returns a name in use that no other instance would answer.
-async fn find_last_name(client: &Client, host: &Host, id: &str, users: &ServiceUsers) -> Option<String> {
+/// Says which name in use no other instance would answer.
+async fn find_objection(client: &Client, host: &Host, id: &str, users: &ServiceUsers) -> Option<String> {
     let names = BTreeSet::from_iter(users.hosts.iter().flat_map(|user| &user.names));
     for name in names.into_iter().take(NAMES_MAX) {
         // The token may not read a prepared query.
@@ -136,9 +133,9 @@ async fn find_last_name(client: &Client, host: &Host, id: &str, users: &ServiceU
             explanation.instances.iter().partition(|instance| host.has(instance, id));
         let has_other = others.iter().any(|instance| is_in_dns(instance));
         if !has_other && own.iter().any(|instance| is_in_dns(instance) || others.is_empty()) {
-            return Some(name.clone());
+            return Some(format!("this is the last instance of {name}"));
         }
     }
     // Only the leader knows whether the other instances are being removed at the same time.
-    Drain { client, node: &host.node, instance: id }.begin().await.err().map(|_| id.into())
+    Drain { client, node: &host.node, instance: id }.objection().await
 }
