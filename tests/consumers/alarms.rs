@@ -71,6 +71,7 @@ fn check_page(host: &Site) {
     assert_accessible(&page);
     go(&page, "service=tagged");
     page.wait_for_text("it does not have the tag primary");
+    page.wait_for_text("lictor services may-be-empty primary.tagged");
     page.wait_for_text("Lookups are counted since");
     assert_eq!(page.run("return await page.getByRole('link', { name: 'fir', exact: true }).count()"), 1);
     assert_accessible(&page);

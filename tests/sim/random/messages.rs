@@ -23,14 +23,15 @@ pub fn begin_outage(world: &mut World, lead_secs: u64) {
 pub fn check(world: &mut World, webhook: &Webhook, keeps_data: bool) {
     // The catalog may have gone back.
     set_status(world, "early", "critical");
-    sleep(REPORT_SECS);
+    wait_during_crashes(world);
     assert!(webhook.count("+down early") > 0, "the start of an outage was not sent: {webhook:?}");
     let has_false_end = keeps_data && webhook.count("-down early") > 0;
     assert!(!has_false_end && webhook.count("+down steady") == 0, "a message is false: {webhook:?}");
 
     set_status(world, "early", "passing");
     set_status(world, "late", "critical");
-    sleep(REPORT_SECS);
+    wait_during_crashes(world);
+    assert_eq!(webhook.count("+down crashing"), 1, "a crash loop was not sent exactly once: {webhook:?}");
     assert_eq!(webhook.count("+down late"), 1, "an outage was not sent exactly once: {webhook:?}");
 
     let mut ended = vec!["down early".to_string()];
@@ -45,6 +46,14 @@ pub fn check(world: &mut World, webhook: &Webhook, keeps_data: bool) {
             last.is_none_or(|change| change.starts_with('-')),
             "the end of {subject} was not sent: {webhook:?}"
         );
+    }
+}
+
+/// Waits for [`REPORT_SECS`], while one service keeps failing for less than a minute.
+fn wait_during_crashes(world: &mut World) {
+    for (status, share) in [("critical", 3), ("passing", 2)].repeat(2) {
+        set_status(world, "crashing", status);
+        sleep(REPORT_SECS * share / 10);
     }
 }
 

@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::{
     site::{Site, sleep},
     support::{
-        DEADLINE, Finished, Process, fresh_address, machine,
+        DEADLINE, Finished, Process, machine,
         system::{TcpListener, TcpStream, thread},
     },
 };
@@ -179,7 +179,7 @@ fn program_with_a_replaced_root_is_a_problem() {
 fn program_without_tls_sees_loopback_or_only_one_connection() {
     let (oak, ash, _renewal) = hosts();
     let own = Server::start((ash.address, 3306), Protocol::Greeting);
-    let container = Server::start((fresh_address(), 3306), Protocol::Greeting);
+    let container = Server::start(([10, 9, 0, 2], 3306), Protocol::Greeting);
     let instances = json!([
         {"name": "api", "port": 3306},
         {"name": "api", "id": "container", "address": container.address.ip(), "port": 3306},
