@@ -19,7 +19,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, future::BoxFuture};
 use hyper::rt::Executor;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
@@ -125,7 +125,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 const EARLY_DIAL_WAIT: Duration = Duration::from_secs(1);
 /// Time for which an overloaded server may be silent before a call goes to the next one.
 const OVERLOAD_WAIT: Duration = Duration::from_secs(4);
-/// Time limit for [`Client::describe`] and [`Client::follow`], and for each server in [`Client::replica`].
+/// Time limit for each call that is meant for one particular server, such as [`Client::describe`].
 const PEER_WAIT: Duration = Duration::from_secs(5);
 /// Maximum number of checks and services of one node.
 const ROWS_MAX: usize = 1_000_000;
@@ -324,9 +324,18 @@ impl Client {
         })
     }
 
-    /// Sends the problems of this client agent to a server.
+    /// Sends the problems of this client agent to a server. Their end also goes to each server with an open connection,
+    /// because an earlier report may have gone there.
     pub fn problems<'a>(&'a self, report: &'a ProblemReport) -> BoxFuture<'a, Result<(), CallError>> {
         Box::pin(async move {
+            if report.problems.is_empty() {
+                let open = Vec::from_iter(self.shared.connections().values().filter_map(|it| it.if_open()));
+                for sender in open {
+                    let call =
+                        unary(sender.with_identity(self.identity()), dispatch::PROBLEMS, encode(report)?);
+                    self.run_in_background(timeout(PEER_WAIT, call).map(drop));
+                }
+            }
             let Empty {} = self.unary(dispatch::PROBLEMS, Kind::Read, self.time_limit(), report).await?;
             Ok(())
         })

@@ -142,6 +142,12 @@ impl ServerConnection {
         lock(&self.stop_noticed).is_some_and(|noticed| noticed.elapsed() < RETURN_WAIT)
     }
 
+    /// Returns the connection if it is open.
+    pub fn if_open(&self) -> Option<Sender> {
+        let mut sender = self.state.try_lock().ok()?.sender.clone()?;
+        (!sender.is_closed()).then_some(sender)
+    }
+
     /// Returns the connection and opens it if necessary, within `wait`. Callers that wait for a failed dial get the
     /// same error, so that they do not dial one after another.
     pub async fn connected(

@@ -66,7 +66,7 @@ exceptions! {
     RedialsWithoutReplica: KnownDefect("While servers without a leader have no replica to send, or only an older one, up to 100 client agents connect every second."),
     RedialsWithDeletedToken: KnownDefect("A client agent whose token was deleted connects to every server every 10 s, once for each replica."),
     SecondDialInPause: KnownDefect("While three servers are paused, a client agent may open two connections to each of the other two."),
-    ReportAtFormerServer: KnownDefect("If a client agent changes its server, the former one shows its ended problems for up to 25 s."),
+    ReportAtFormerServer: KnownDefect("If a client agent loses the connection to its server, that one shows its ended problems for up to 25 s."),
     JoinDuringNewKeys: KnownDefect("After a restore, `join -wan` fails for the seconds in which a server has a new gossip key but does not use it yet."),
 
     // Combinations that are left out. Their counts are seeds or skipped checks.
