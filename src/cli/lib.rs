@@ -135,7 +135,6 @@ fn run_command(root: &clap::Command, selected: &clap::Command, names: &[String],
     let matches = match config::parse(root.clone(), names, rest) {
         Ok(matches) => matches,
         Err(FlagError::Help) => return print(help::command_help(selected)),
-        Err(error @ FlagError::TooMany { .. }) => return Err(Failure::new(error.to_string())),
         Err(error) => {
             let similar = match &error {
                 FlagError::Unknown(name) => nearest(name, selected.get_arguments().filter_map(Arg::get_long)),

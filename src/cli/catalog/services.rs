@@ -136,7 +136,7 @@ pub async fn deregister(client: Client, arguments: Deregister) -> Outcome {
             |service: &ServiceDefinition| (service.service.id.to_string(), service.service.name.to_string());
         read(paths)?.iter().map(ids).collect()
     } else {
-        vec![(id, String::new())]
+        vec![(id.clone(), id)]
     };
     for (id, name) in services {
         let request = Request::put(format!("/v1/agent/service/deregister/{id}"));

@@ -20,8 +20,8 @@ pub enum FlagError {
     /// `argument` is `flag -NAME` or the placeholder of an argument without a flag.
     #[error("invalid value {value:?} for {argument}: {fault}")]
     Value { argument: String, value: String, fault: String },
-    #[error("Too many arguments (expected {expected}, got {found}){hint}")]
-    TooMany { expected: String, found: usize, hint: &'static str },
+    #[error("Too many arguments (expected {expected}, got {found})")]
+    TooMany { expected: String, found: usize },
     #[error("Missing arguments: {0}")]
     Missing(String),
     #[error("{0} cannot be combined with {1}")]
@@ -113,8 +113,9 @@ fn to_clap(command: &Command, arguments: &[String]) -> Result<Vec<String>, FlagE
     others.extend(rest.cloned());
     let most = command.get_positionals().map(values_max).fold(0, usize::saturating_add);
     if others.len() > most {
-        let expected = if most < 2 { most.to_string() } else { format!("{} or {most}", most - 1) };
-        return Err(FlagError::TooMany { expected, found: others.len(), hint: "" });
+        let is_exact = most < 2 || command.get_positionals().all(Arg::is_required_set);
+        let expected = if is_exact { most.to_string() } else { format!("{} or {most}", most - 1) };
+        return Err(FlagError::TooMany { expected, found: others.len() });
     }
     Ok([flags, vec!["--".into()], others].concat())
 }
