@@ -38,10 +38,13 @@ impl FromStr for EmptyName {
         if !text.split('.').all(is_plain) {
             return Err("expected a service such as web, or one tag or subset of it such as blue.web");
         }
-        Ok(match text.rsplit_once('.') {
-            Some((label, service)) => EmptyName { service: service.into(), label: Some(label.into()) },
-            None => EmptyName { service: text.into(), label: None },
-        })
+        match text.rsplit_once('.') {
+            Some((label, _)) if label.eq_ignore_ascii_case(ALL) => {
+                Err("the tag true would cover all names; expected another tag, or only the service")
+            }
+            Some((label, service)) => Ok(EmptyName { service: service.into(), label: Some(label.into()) }),
+            None => Ok(EmptyName { service: text.into(), label: None }),
+        }
     }
 }
 
@@ -148,6 +151,7 @@ mod tests {
             ("web", "v1.2", Some("v1.2.web")),
             ("web", "$(id)", None),
             ("web", "-undo", None),
+            ("web", "True", None),
             ("a.b", "", None),
         ] {
             let name = ServiceName { service: service.into(), tag: tag.into(), ..ServiceName::default() };
