@@ -206,4 +206,6 @@ fn message_does_not_blame_an_instance_in_maintenance() {
         text.contains("on oak is in maintenance since") && text.contains("on fir is critical since"),
         "{text}"
     );
+    let text = oak.run(&["status"]).stdout;
+    assert!(text.contains("\nmaintenance  api"), "{text}");
 }

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::names_in_use::{ask, pair};
 use crate::{
     site::{Program, Site, sleep},
-    support::Finished,
+    support::{Finished, system::Instant},
 };
 
 scenarios![
@@ -64,6 +64,8 @@ fn added_service_answers_and_is_drained_before_its_removal() {
     assert!(oak.run(&["events", "-service=api"]).success().contains("Maintenance Mode"));
     assert_fails(&fir, "remove api", &["this host has no service api"]);
     services(&fir, "add api 8080").success();
+    fir.run(&["maint", "-enable", "-service=api"]).success();
+    assert_fails(&fir, "add api 8080", &["it is in maintenance mode", "-disable ends that"]);
 }
 
 fn repeated_add_is_judged_by_its_new_check() {
@@ -172,5 +174,16 @@ fn instance_that_a_response_has_not_drawn_counts_as_answering() {
         oak.run(&["reload"]).success();
         sleep(10);
         services(&fir, "add api 8080").success();
+
+        // Further attempts would draw the instance by chance.
+        let start = Instant::now();
+        for _ in 0..10 {
+            services(&fir, "add api 8080").success();
+        }
+        assert!(
+            start.elapsed().as_secs() < 1,
+            "the commands took {:?} with {count} instances",
+            start.elapsed()
+        );
     }
 }

@@ -94,10 +94,14 @@ pub async fn add(client: Client, service: Add) -> Outcome {
     match wait_until(ANSWER_WAIT, MODERATE, async || service.find_answer(&client, &host).await).await {
         Ok(()) => print(format_args!("{} answers with {published}.", host.dns_name(name))),
         Err(cause) => {
-            let hint = if listener.is_none() {
-                "No program was listening on this port. Start it, and repeat this command. "
-            } else {
-                ""
+            let hint = match service.instance_in(&loaded).map(|instance| instance.health) {
+                Some(InstanceState::Maintenance) => {
+                    "`lictor maint` shows whether the node or the service is in maintenance mode, and -disable ends that. "
+                }
+                _ if listener.is_none() => {
+                    "No program was listening on this port. Start it, and repeat this command. "
+                }
+                _ => "",
             };
             Err(Failure::new(format!(
                 "The name does not answer with {published}: {cause}\n{hint}The file stays, so the name answers once that is repaired. Repeating this command changes the check, and `lictor services remove {name}` deletes it."

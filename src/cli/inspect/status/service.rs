@@ -70,12 +70,14 @@ async fn read_verdict(client: &Client, name: &str) -> Result<(OverallStatus, Vec
             reasons.extend(known);
         }
     }
-    for (what, HealthNumbers { instances, passing, .. }) in
+    for (what, HealthNumbers { instances, passing, maintenance, .. }) in
         [("instances", health), ("sidecars", sidecars.health)]
     {
         if passing < instances {
+            let planned =
+                if maintenance > 0 { format!(" ({maintenance} in maintenance mode)") } else { String::new() };
             reasons.push(format!(
-                "{passing} of {instances} {what} pass; `lictor status` lists the failing checks"
+                "{passing} of {instances} {what} pass{planned}; `lictor status` lists the others"
             ));
         }
     }

@@ -2,6 +2,7 @@
 
 use super::layout::Layout;
 use crate::{inspect::history, output::count};
+use lictor_catalog::is_maintenance_id;
 use lictor_client::{
     routes::{Counts, FailingCheck, List, Time},
     status::{Condition, Problem, Server, ServiceHealth, Status},
@@ -101,7 +102,7 @@ fn failing_checks(checks: &List<FailingCheck>, layout: Layout) -> String {
         let name = if check.name.is_empty() { &check.id } else { &check.name };
         let output = check.output.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
         rows.push([
-            check.status.clone(),
+            if is_maintenance_id(&check.id) { "maintenance".into() } else { check.status.clone() },
             or_dash(&check.service_name),
             or_dash(&check.service_id),
             check.node.clone(),
