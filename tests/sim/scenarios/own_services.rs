@@ -9,6 +9,7 @@ use crate::{
     site::{Program, Site, sleep},
     support::{Finished, system::Instant},
 };
+use lictor_io::pace::MODERATE;
 
 scenarios![
     added_service_answers_and_is_drained_before_its_removal,
@@ -175,15 +176,11 @@ fn instance_that_a_response_has_not_drawn_counts_as_answering() {
         sleep(10);
         services(&fir, "add api 8080").success();
 
-        // Further attempts would draw the instance by chance.
-        let start = Instant::now();
+        // A second attempt, which follows a pause, could draw the instance by chance.
         for _ in 0..10 {
+            let start = Instant::now();
             services(&fir, "add api 8080").success();
+            assert!(start.elapsed() < MODERATE, "it took {:?} with {count} instances", start.elapsed());
         }
-        assert!(
-            start.elapsed().as_secs() < 1,
-            "the commands took {:?} with {count} instances",
-            start.elapsed()
-        );
     }
 }
