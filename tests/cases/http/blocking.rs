@@ -72,6 +72,36 @@ async fn all_catalog_reads_support_blocking_queries() {
     api.stop().await;
 }
 
+#[tokio::test]
+async fn lists_of_checks_wake_for_each_real_change_of_an_instance() {
+    let api = Running::start(Settings::default()).await;
+    let register = async |(host, port, weight)| {
+        let service =
+            format!(r#"{{"Service":"web","Port":{port},"Weights":{{"Passing":{weight},"Warning":1}}}}"#);
+        let check = r#"{"CheckID":"c","ServiceID":"web","Status":"passing"}"#;
+        let body =
+            format!(r#"{{"Node":"oak","Address":"10.0.0.{host}","Service":{service},"Check":{check}}}"#);
+        assert_eq!(put(api.addr, "/v1/catalog/register", &body).await.text(), "true");
+    };
+    for route in ["state/any", "state/passing", "state/critical", "checks/web", "node/oak"] {
+        let path = format!("/v1/health/{route}");
+        for changed in [(2, 80, 1), (1, 81, 1), (1, 80, 2)] {
+            register((1, 80, 1)).await;
+            let before = index(&get(api.addr, &path).await);
+            let pending = wait_for(&api, &path, before).await;
+            register((1, 80, 1)).await;
+            assert_eq!(
+                index(&get(api.addr, &path).await),
+                before,
+                "{route} counts the same data as a change"
+            );
+            register(changed).await;
+            assert!(index(&response_of(pending).await) > before, "{route} misses {changed:?}");
+        }
+    }
+    api.stop().await;
+}
+
 /// A query for a missing key is not woken by other keys. After the timeout it returns 404 with a newer index.
 #[tokio::test]
 async fn blocking_queries_for_keys_and_sessions_ignore_other_changes() {
@@ -253,9 +283,14 @@ async fn blocking_queries_return_when_the_server_stops() {
     let mut idle = connect(api.addr).await;
     idle.write_all(b"GET /v1/status/leader HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
     assert_eq!(Answer::read(&mut idle).await.status, 200);
+    let mut signal = connect(api.addr).await;
+    signal.write_all(b"GET /v1/health/state/any?index=99 HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
+    settle(&api, 2).await;
     let addr = api.addr;
     api.stop().await;
     assert_eq!(response_of(pending).await.status, 200);
+    let read = timeout(DEADLINE, signal.read_to_end(&mut Vec::new())).await.unwrap();
+    assert_eq!(read.unwrap(), 0, "a list of checks by state gets no response");
     assert!(tokio::net::TcpStream::connect(addr).await.is_err(), "the port is closed");
 }
 

@@ -318,8 +318,10 @@ impl Topics for Scope {
             Scope::WithConfigEntries(scope) => {
                 newest(&[Table::ConfigEntries]).max(Some(scope.index(catalog)))
             }
-            Scope::NodeChecks(_) | Scope::ServiceChecks(_) | Scope::State(_) => newest(&[Table::Checks]),
-            Scope::Overview => newest(&[Table::Nodes, Table::Services, Table::Checks]),
+            // Clients take a list of checks as the signal for all changes of their instances.
+            Scope::NodeChecks(_) | Scope::ServiceChecks(_) | Scope::State(_) | Scope::Overview => {
+                newest(&[Table::Nodes, Table::Services, Table::Checks])
+            }
             Scope::Coordinates | Scope::Coordinate(_) => newest(&[Table::Coordinates]),
             Scope::Queries | Scope::Query(_) => newest(&[Table::Queries]),
             Scope::Entry(key) => Some(catalog.entry_index(key)),
@@ -351,10 +353,12 @@ impl Topics for Scope {
             Scope::WithConfigEntries(scope) => {
                 [scope.topics(catalog), vec![Table::ConfigEntries.topic()]].concat()
             }
-            Scope::NodeChecks(node) => vec![Topic::NodeChecks(node.clone())],
+            Scope::NodeChecks(node) => vec![Topic::NodeChecks(node.clone()), Topic::Node(node.clone())],
             Scope::ServiceChecks(key) => vec![Topic::Service(key.clone())],
-            Scope::State(state) if state == ANY => vec![Topic::Checks],
-            Scope::State(state) => vec![Topic::State(Status::from(state.as_str()))],
+            Scope::State(state) if state == ANY => vec![Topic::Nodes, Topic::Services, Topic::Checks],
+            Scope::State(state) => {
+                vec![Topic::Nodes, Topic::Services, Topic::State(Status::from(state.as_str()))]
+            }
             Scope::Overview => vec![Topic::Nodes, Topic::Services, Topic::Checks],
             Scope::Coordinates => vec![Topic::Coordinates],
             Scope::Coordinate(node) => vec![Topic::Coordinate(node.clone())],

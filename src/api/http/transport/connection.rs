@@ -95,10 +95,14 @@ impl Connection {
         let respond = service_fn(move |request: Request<Incoming>| {
             has_request.store(true, Relaxed);
             let waits_to_send = request.headers().contains_key(EXPECT);
+            let is_signal = is_signal(request.uri());
             let (request, body) = SharedBody::share(request);
             let response = this.respond(request, this.beyond);
             async move {
                 let mut response = response.await;
+                if is_signal && this.router.api().stop.is_cancelled() {
+                    return Err("the agent stops");
+                }
                 let mut is_unread = false;
                 if let Some(rest) = body.take_unread() {
                     // Reading a small body costs less than a new connection.
@@ -112,7 +116,7 @@ impl Connection {
                 if is_unread {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
-                Ok::<_, Infallible>(response)
+                Ok(response)
             }
         });
         let mut connection = http1::Builder::new()
@@ -182,12 +186,17 @@ impl Connection {
     ) -> Result<Response<Body>, Infallible> {
         let (is_first, tracked) = requests.start();
         let grant = (!is_first).then(|| self.capacity.acquire(self.from, &self.router.api().settings.load()));
+        let is_signal = is_signal(request.uri());
         let (request, body) = SharedBody::share(with_host(request));
-        let (response, permit) = match grant {
+        let (mut response, permit) = match grant {
             None => (self.respond(request, self.beyond).await, None),
             Some(Ok(Grant { permit, beyond })) => (self.respond(request, beyond).await, Some(permit)),
             Some(Err(reached)) => (rejection_response(reached), None),
         };
+        // Other requests share this connection, so an error replaces its closing.
+        if is_signal && self.router.api().stop.is_cancelled() {
+            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+        }
         // The stream is reset after the response, so the client must have sent everything by then.
         if let Some(body) = body.take_unread() {
             Box::pin(self.shutdown.run_until_cancelled(discard_body(body))).await;
@@ -201,9 +210,7 @@ impl Connection {
         request: Request<SharedBody>,
         beyond: Option<LimitReached>,
     ) -> impl Future<Output = Response<ResponseBody>> + Send + use<> {
-        let is_blocking =
-            || request.uri().query().and_then(Query::parse).is_some_and(|query| query.is_blocking());
-        if let Some(reached) = beyond.filter(|_| is_blocking()) {
+        if let Some(reached) = beyond.filter(|_| is_blocking(request.uri())) {
             self.capacity.count_refusal(reached);
             return Either::Left(std::future::ready(rejection_response(reached)).boxed());
         }
@@ -293,4 +300,14 @@ impl Tasks {
         let mut tasks = std::mem::take(&mut *lock(&self.0));
         tasks.shutdown().await;
     }
+}
+
+fn is_blocking(uri: &Uri) -> bool {
+    uri.query().and_then(Query::parse).is_some_and(|query| query.is_blocking())
+}
+
+/// Returns whether clients take the response as a signal to read other lists. A stopping agent must not give it, because
+/// Fabio drops all its routes if those reads then fail.
+fn is_signal(uri: &Uri) -> bool {
+    uri.path().starts_with("/v1/health/state/") && is_blocking(uri)
 }
