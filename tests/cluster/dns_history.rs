@@ -54,7 +54,7 @@ fn client_agent_counts_its_queries_and_shows_the_names_that_a_token_may_read() {
             ask(host.dns(), name, RecordType::A);
             ask_tcp(host.dns(), name, RecordType::SRV);
         }
-        ask(host.dns(), "4ad1.node.consul", RecordType::A);
+        ask(host.dns(), "4ad1f9c0.node.consul", RecordType::A);
         ask(host.dns(), "vault.service.consul.example.com", RecordType::A);
         let (all, is_filtered) = history(host, "");
         let counts =
@@ -69,7 +69,7 @@ fn client_agent_counts_its_queries_and_shows_the_names_that_a_token_may_read() {
     let expected = [
         "4 web.service.consul.",
         "2 vault.service.consul.",
-        "1 4ad1.node.consul.",
+        "1 4ad1f9c0.node.consul.",
         "1 vault.service.consul.example.com.",
     ];
     assert_eq!(names(&history(&client, "").0["Names"]), expected);

@@ -14,6 +14,8 @@ use lictor_catalog::{Access, DnsTarget, Instance, Node, NodeEntry, ServiceEntry,
 const NO_SUCH_DATACENTER: Ede = Ede { code: 0, text: "no datacenter has this name" };
 /// Maximum number of name servers in a response.
 const NAME_SERVERS_MAX: usize = 3;
+/// Fewest digits by which a node's ID is found. With fewer, a name such as `db` could match a random ID.
+const ID_DIGITS_MIN: usize = 8;
 
 impl AnswerContext<'_> {
     /// Returns the response for a name. Its host names are not resolved yet: see
@@ -204,13 +206,9 @@ impl AnswerContext<'_> {
         named.map(|entry| &**entry).or_else(|| self.node_by_id(text))
     }
 
-    /// Finds a node by the start of its ID. As in Consul, the last character of a text with odd length is
-    /// ignored, and the number of digits must be even.
+    /// Finds a node by the start of its ID.
     fn node_by_id(&self, text: &str) -> Option<&NodeEntry> {
-        let even = text.get(..text.len() & !1).filter(|even| !even.is_empty())?;
-        let digits = even.replace('-', "");
-        let is_even = digits.len().is_multiple_of(2);
-        is_even.then(|| self.catalog.node_by_id_prefix(&digits)).flatten().map(|entry| &**entry)
+        self.catalog.node_by_id_prefix(&id_digits(text)?).map(|entry| &**entry)
     }
 
     /// Returns the address that a name such as `0a090005.addr` contains.
@@ -345,4 +343,14 @@ fn is_parent_of_tag(entry: &ServiceEntry, text: &str) -> bool {
     let end = format!(".{text}");
     let mut tags = entry.instances().flat_map(|instance| instance.service.tags.iter());
     tags.any(|tag| fold(tag).ends_with(&end))
+}
+
+/// Returns the digits of a name that may be the start of a node's ID. As in Consul, the last character of a text with odd
+/// length is ignored, and the number of digits must be even.
+pub fn id_digits(text: &str) -> Option<String> {
+    let digits = text.get(..text.len() & !1)?.replace('-', "");
+    let is_id = digits.len() >= ID_DIGITS_MIN
+        && digits.len().is_multiple_of(2)
+        && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_id.then_some(digits)
 }
