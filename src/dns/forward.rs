@@ -351,6 +351,7 @@ impl ForwardHandler {
                 // Recursors must answer the query as a whole.
                 // The settings of another agent contain no fallback.
                 WaitsFor::Recursors
+                | WaitsFor::Target { .. }
                 | WaitsFor::Catalog { .. }
                 | WaitsFor::Signature { .. }
                 | WaitsFor::ReverseName

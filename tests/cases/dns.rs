@@ -36,6 +36,7 @@
 
 mod explanations;
 mod rules;
+mod three_ways;
 
 use std::{
     collections::BTreeMap,

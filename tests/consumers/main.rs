@@ -51,5 +51,6 @@ mod systemd;
 mod tls;
 mod tools;
 mod validating_recursor;
+mod zone_resolution;
 
 use lictor_test_support as support;

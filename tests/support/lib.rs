@@ -27,6 +27,7 @@ pub mod kubernetes;
 pub mod load;
 mod process;
 pub mod programs;
+pub mod random_zone;
 mod require;
 pub mod resolved;
 pub mod security;

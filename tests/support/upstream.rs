@@ -201,6 +201,7 @@ fn record(words: &[String]) -> Record {
         ("NS", [target]) => RData::NS(rdata::NS(name(target))),
         ("PTR", [target]) => RData::PTR(rdata::PTR(name(target))),
         ("MX", [preference, host]) => RData::MX(rdata::MX::new(preference.parse().unwrap(), name(host))),
+        ("SRV", [port, host]) => RData::SRV(rdata::SRV::new(1, 1, port.parse().unwrap(), name(host))),
         ("TXT", [text]) => RData::TXT(rdata::TXT::try_new([text.as_bytes()].into_iter()).unwrap()),
         ("SOA", [server, mail, minimum]) => {
             RData::SOA(rdata::SOA::new(name(server), name(mail), 1, 2, 3, 4, minimum.parse().unwrap()))

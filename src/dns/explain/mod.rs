@@ -323,6 +323,7 @@ fn source(outcome: &Outcome, query_kind: QueryKind, forwarding: Forwarding, find
     match outcome {
         Outcome::Deferred(deferred) => match &deferred.waits_for {
             WaitsFor::Recursors => "the recursors of this agent".into(),
+            WaitsFor::Target { .. } => "a zone file, and a further query for the target of its alias".into(),
             WaitsFor::Hosts { .. } => "the catalog, and recursors for the host names in it".into(),
             WaitsFor::CompleteCatalog { .. } => "the catalog, which is still being loaded".into(),
             WaitsFor::Catalog { datacenter, .. } => server(datacenter.as_deref()),

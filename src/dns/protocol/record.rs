@@ -94,9 +94,8 @@ pub enum Data {
 pub struct UnresolvedHost {
     /// Host name in wire form, without the root.
     pub name: Vec<u8>,
-    /// Name under which the host's records are added. `None` for the target of a CNAME in a zone file: its
-    /// records are added as they are, with their CNAMEs.
-    pub owner: Option<Owner>,
+    /// Name under which the host's records are added.
+    pub owner: Owner,
     /// Index of the SRV record that points at the host. The host's addresses go to the additional section.
     pub srv: Option<usize>,
     /// Maximum TTL of the host's records.
@@ -169,9 +168,9 @@ impl Answer {
 
     /// Adds a CNAME to a host that cannot be resolved, unless the name has an IP address or a host that exists.
     pub fn add_alias(&mut self, host: &UnresolvedHost) {
-        if let (true, Some(owner)) = (self.is_alias, &host.owner) {
+        if self.is_alias {
             let data = Data::Cname(Owner::Elsewhere(host.name.clone()));
-            self.items.push(Item::new(Record { owner: owner.clone(), ttl_secs: 0, data }));
+            self.items.push(Item::new(Record { owner: host.owner.clone(), ttl_secs: 0, data }));
             self.authority.clear();
         }
     }
@@ -180,10 +179,7 @@ impl Answer {
         let HostRecords { records, rcode, ede } = found;
         self.ede = self.ede.or(ede);
         self.is_alias &= rcode != Some(Rcode::NoError);
-        let Some(owner) = &host.owner else {
-            self.rcode = rcode.filter(|rcode| *rcode != Rcode::NoError);
-            return self.items.extend(records.into_iter().map(Item::new));
-        };
+        let owner = &host.owner;
         let ttl_secs = records.iter().map(|record| record.ttl_secs).fold(host.ttl_secs, u32::min);
         let records = records.into_iter().filter(Record::is_data);
         let records = records.map(|record| Record { owner: owner.clone(), ttl_secs, ..record });

@@ -111,15 +111,20 @@ impl Aliases {
             age,
             0,
         );
+        Some(Aliases { is_stale: age == Age::Stale, ..Aliases::of_head(&written, target, query, limits)? })
+    }
+
+    /// Starts the response to a query with a message that has only the aliases which lead to `target`.
+    pub fn of_head(written: &[u8], target: &[u8], query: &Query, limits: &ResponseLimits) -> Option<Aliases> {
         // The records of the target must leave space for the CNAMEs. With 512 bytes, `udp_answer_limit` would apply.
         let least = limits.bytes_max.min(PLAIN_UDP_BYTES + 1);
         let size =
             u16::try_from(limits.bytes_max.saturating_sub(written.len()).max(least)).unwrap_or(u16::MAX);
         let opt = limits.opt.map(|opt| Opt { size, ..opt });
         Some(Aliases {
-            message: Message::from_vec(&written).ok()?,
+            message: Message::from_vec(written).ok()?,
             limits: *limits,
-            is_stale: age == Age::Stale,
+            is_stale: false,
             next_query: encode_query(target, query.qtype, query.cd, opt),
         })
     }
@@ -132,7 +137,7 @@ impl Aliases {
         head.metadata.truncation = rest.metadata.truncation;
         head.metadata.response_code = rest.metadata.response_code;
         if !matches!(rest.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain) {
-            head.metadata.response_code = ResponseCode::ServFail;
+            (head.metadata.response_code, head.metadata.authoritative) = (ResponseCode::ServFail, false);
             (head.answers, head.authorities) = Default::default();
         }
         let is_choice = is_choice && rest.answers.iter().all(|record| signature(record).is_none());

@@ -27,7 +27,9 @@ mod response;
 mod transport;
 
 use std::{
+    borrow::Cow,
     collections::HashMap,
+    net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
@@ -51,7 +53,7 @@ use response::Response;
 use transport::QueryError;
 
 use super::settings::{DomainRecursors, Protocol, Recursion, Recursor};
-use crate::stats::Counters;
+use crate::{protocol::message::kind, stats::Counters, zones::Place};
 use lictor_io::{clock::now, mutex::lock, net::tls::Tls, random, task::SpawnBoxed};
 
 pub use aliases::{Aliases, encode_query};
@@ -65,15 +67,15 @@ pub struct Recursors {
     shared: Arc<Shared>,
 }
 
-/// Returns whether this agent answers a name in wire form and a type from its own zones.
-pub type OwnNames = Box<dyn Fn(&[u8], u16) -> bool + Send + Sync>;
+/// Returns who has the records of a name in wire form and a type.
+pub type Places = Box<dyn Fn(&[u8], u16) -> Place + Send + Sync>;
 
 struct Shared {
     runtime: Handle,
     tasks: TaskTracker,
     stop: CancellationToken,
     marker: LoopMarker,
-    is_own: OwnNames,
+    places: Places,
     counters: Arc<Counters>,
     state: Mutex<State>,
     connections: Arc<Connections>,
@@ -114,6 +116,7 @@ pub struct CacheStatus {
     pub misses: u64,
 }
 
+const DNS_PORT: u16 = 53;
 /// Maximum number of open sockets. Further recursors count as failed.
 const SOCKETS_MAX: usize = 768;
 /// The next recursor is queried after the timeout divided by this number.
@@ -122,7 +125,7 @@ const HEDGE_PART: u32 = 8;
 impl Recursors {
     /// Creates a client. Its tasks run in `tasks`, and end when `stop` is cancelled. `tls` has the authorities that are
     /// trusted in addition to those of the operating system. `marker` creates the EDNS option of its queries from a random
-    /// number. Responses end at a CNAME whose target `is_own`.
+    /// number. Responses end at a CNAME whose target has other servers according to `places`.
     pub fn new(
         runtime: Handle,
         tasks: TaskTracker,
@@ -130,7 +133,7 @@ impl Recursors {
         stop: CancellationToken,
         tls: Option<Arc<Tls>>,
         marker: fn(u64) -> LoopMarker,
-        is_own: OwnNames,
+        places: Places,
     ) -> Self {
         let marker = marker(random::id().as_u64_pair().1);
         let state = State {
@@ -150,7 +153,7 @@ impl Recursors {
             tasks,
             stop,
             marker,
-            is_own,
+            places,
             counters,
             state,
             connections,
@@ -163,6 +166,16 @@ impl Recursors {
     /// Returns whether a packet is a query that this agent sent to a recursor.
     pub fn is_own_query(&self, packet: &[u8]) -> bool {
         self.shared.marker.is_in(packet)
+    }
+
+    /// Returns whether this agent has the records of a host name in wire form.
+    pub fn is_own(&self, name: &[u8]) -> bool {
+        (self.shared.places)(name, kind::A) == Place::Own
+    }
+
+    /// Returns the servers that are asked for a name in wire form.
+    pub fn servers_for<'a>(&self, name: &[u8], qtype: u16, settings: &'a Recursion) -> Cow<'a, [Recursor]> {
+        self.shared.servers_for(name, qtype, settings)
     }
 
     /// Returns the result of a query if it need not wait for recursors. The caller counts it as a cache hit.
@@ -228,6 +241,11 @@ impl Recursors {
 }
 
 impl Shared {
+    fn servers_for<'a>(&self, name: &[u8], qtype: u16, settings: &'a Recursion) -> Cow<'a, [Recursor]> {
+        particular_servers(name, (self.places)(name, qtype), settings)
+            .unwrap_or(Cow::Borrowed(&settings.recursors))
+    }
+
     /// Returns the state for the configured recursors. It is reset if they have changed.
     fn state_for(&self, settings: &Recursion) -> MutexGuard<'_, State> {
         let mut state = lock(&self.state);
@@ -258,7 +276,8 @@ impl Shared {
         if let Some(cached) = state.cache.get(key, now) {
             return Some(cached);
         }
-        let (stale, recursors) = (state.cache.stale(key, now)?, settings.recursors_for(&question.name));
+        let stale = state.cache.stale(key, now)?;
+        let recursors = &*self.servers_for(&question.name, question.qtype, settings);
         if !state.health.are_down(recursors, now) {
             return None;
         }
@@ -279,7 +298,7 @@ impl Shared {
     ) -> watch::Receiver<Option<LookupResult>> {
         let (sender, receiver) = watch::channel(None);
         state.in_flight.insert(key.clone(), receiver.clone());
-        let recursors = settings.recursors_for(&question.name);
+        let recursors = &*self.servers_for(&question.name, question.qtype, settings);
         let inherited =
             Vec::from_iter(recursors.iter().filter_map(|recursor| self.inherited(state, recursor)));
         let configured = if inherited.is_empty() { recursors } else { &[] };
@@ -314,14 +333,17 @@ impl Shared {
         question: &Question,
         settings: &Recursion,
     ) -> Option<Response> {
+        let asked = self.servers_for(&question.name, question.qtype, settings);
         let is_elsewhere = |target: &[u8], is_open: bool| {
+            let place = (self.places)(target, question.qtype);
+            if place == Place::Own {
+                return true;
+            }
             // The servers of a domain may resolve outside names differently on purpose. So `recursors` are asked only
             // if these servers have not followed the CNAME.
-            let recursors = settings.forward.find(target).map(|(_, recursors)| recursors);
-            let is_open = is_open && settings.resolves(target);
-            let recursors = recursors.or(is_open.then_some(&settings.recursors[..])).unwrap_or_default();
-            (self.is_own)(target, question.qtype)
-                || !recursors.is_empty() && recursors != settings.recursors_for(&question.name)
+            let general =
+                (is_open && settings.resolves(target)).then_some(Cow::Borrowed(&settings.recursors[..]));
+            particular_servers(target, place, settings).or(general).is_some_and(|servers| servers != asked)
         };
         aliases::cut(&response, question, &is_elsewhere)
             .or_else(|| foreign::remove(response, question, &|owner| is_elsewhere(owner, false)))
@@ -450,6 +472,17 @@ impl Shared {
             Err(failure) if is_current => state.cache.fail(key, failure, now(), bytes_max),
             Err(failure) => LookupResult::Failed(failure),
         }
+    }
+}
+
+/// Returns the servers of a forwarded domain, or else those of a delegation in a zone file.
+fn particular_servers<'a>(name: &[u8], place: Place, settings: &'a Recursion) -> Option<Cow<'a, [Recursor]>> {
+    match (settings.forward.find(name), place) {
+        (Some((_, recursors)), _) => Some(Cow::Borrowed(recursors)),
+        (None, Place::Delegated(addresses)) if !addresses.is_empty() => {
+            Some(addresses.into_iter().map(|ip| SocketAddr::new(ip, DNS_PORT).into()).collect())
+        }
+        _ => None,
     }
 }
 

@@ -49,7 +49,8 @@ impl AnswerContext<'_> {
                 Some(_) => (kind::ANY, TARGET_ADDRESSES_MAX),
                 None => (self.qtype, INSTANCES_MAX),
             };
-            let Some(found) = self.look_up_own(&host.name, qtype, instances_max, random) else {
+            let found = self.look_up_own(&host.name, qtype, instances_max, random);
+            let Some(found) = found.filter(|found| !self.may_be_in_fallback(&host.name, found)) else {
                 others.push(host);
                 continue;
             };
@@ -72,6 +73,13 @@ impl AnswerContext<'_> {
             answer.add_alias(&host);
         }
         answer.unresolved = others;
+    }
+
+    /// Returns whether the fallback may have a name for which this is the own response.
+    fn may_be_in_fallback(&self, host: &[u8], own: &Answer) -> bool {
+        own.rcode == Some(Rcode::NxDomain)
+            && !self.settings.fallback.is_empty()
+            && self.zones.split(&Name::new(&[host, &[0]].concat())).is_some()
     }
 
     /// Returns the response for another name in a zone of this agent. `None` if the name is in none of them.
@@ -244,38 +252,36 @@ pub fn without_replica() -> Answer {
     Answer { rcode: Some(Rcode::ServFail), ede: Some(NO_REPLICA), ..Answer::default() }
 }
 
-/// Returns the records of a host in a zone file. `None` if no zone file is responsible for the name.
+/// Returns the records of a host in a zone file, or the host to which its alias leads. `None` if no zone file is responsible
+/// for the name.
 pub fn zone_file_answer(files: &StaticZones, name: &Name, qtype: u16) -> Option<Answer> {
     let Some(zone) = files.find(name, qtype)? else {
         return Some(Answer { rcode: Some(Rcode::ServFail), ede: Some(INVALID_ZONE), ..Answer::default() });
     };
-    let node = match zone.find(name, qtype) {
-        Found::Delegated(..) | Found::BelowDname(..) => return None,
-        Found::NoSuchName => return Some(Answer { rcode: Some(Rcode::NxDomain), ..Answer::default() }),
-        Found::Name(node) => node,
+    let missing = || Answer { rcode: Some(Rcode::NxDomain), ..Answer::default() };
+    // The aliases of a host are followed for all types.
+    let (alias, target) = match zone.find(name, kind::A) {
+        Found::Delegated(..) => return None,
+        Found::NoSuchName => return Some(missing()),
+        Found::Name(node) => {
+            let wanted = node.sets.iter().filter(|set| set.kind == qtype || qtype == kind::ANY);
+            let items = wanted.flat_map(|set| records_of_set(name.wire, set)).map(Item::new).collect();
+            return Some(Answer { items, ..Answer::default() });
+        }
+        Found::Cname(cname) => (cname, cname.data.first().map(|data| data.wire.to_vec())),
+        Found::BelowDname(dname, label) => (dname, dname.substitute(name, label)),
     };
-    if let Some(cname) = node.set(kind::CNAME)
-        && let Some(target) = cname.data.first()
-    {
-        let (name, owner) = (without_root(&target.wire), Some(Owner::Question));
-        let target = UnresolvedHost { name, owner, srv: None, ttl_secs: cname.ttl_secs };
-        return Some(Answer { unresolved: vec![target], is_alias: true, ..Answer::default() });
-    }
-    let wanted = node.sets.iter().filter(|set| set.kind == qtype || qtype == kind::ANY);
-    let items = wanted.flat_map(|set| records_of_set(name.wire, set)).map(Item::new).collect();
-    Some(Answer { items, ..Answer::default() })
+    let Some(name) = target.as_deref().map(without_root) else { return Some(missing()) };
+    let target = UnresolvedHost { name, owner: Owner::Question, srv: None, ttl_secs: alias.ttl_secs };
+    Some(Answer { unresolved: vec![target], is_alias: true, ..Answer::default() })
 }
 
 /// Returns the records of a set in a zone file.
-pub fn records_of_set(owner: &[u8], set: &RecordSet) -> impl Iterator<Item = Record> {
+fn records_of_set(owner: &[u8], set: &RecordSet) -> impl Iterator<Item = Record> {
     let owner = Owner::Elsewhere(without_root(owner));
     set.data.iter().map(move |data| {
-        let data = match (set.kind, &*data.wire) {
-            (kind::A, wire) => wire.first_chunk::<4>().map(|octets| Data::Address((*octets).into())),
-            (kind::AAAA, wire) => wire.first_chunk::<16>().map(|octets| Data::Address((*octets).into())),
-            _ => None,
-        }
-        .unwrap_or_else(|| Data::Whole { kind: set.kind, wire: data.wire.to_vec() });
+        let whole = || Data::Whole { kind: set.kind, wire: data.wire.to_vec() };
+        let data = data.address(set.kind).map_or_else(whole, Data::Address);
         Record { owner: owner.clone(), ttl_secs: set.ttl_secs, data }
     })
 }

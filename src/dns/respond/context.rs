@@ -200,7 +200,7 @@ impl AnswerContext<'_> {
             let has_address = self.requested_addresses(&found).next().is_some();
             if let Some(name) = found.host.filter(|_| !has_address) {
                 answer.starts_with_host |= answer.items.is_empty();
-                answer.add_host(UnresolvedHost { name, owner: Some(Owner::Question), srv: None, ttl_secs });
+                answer.add_host(UnresolvedHost { name, owner: Owner::Question, srv: None, ttl_secs });
             }
         }
         answer.is_alias = !has_ip && !answer.unresolved.is_empty();
@@ -245,7 +245,7 @@ impl AnswerContext<'_> {
         let mut answer = self.records_or_no_data(items);
         for srv in 0..answer.items.len() {
             if let Data::Srv { target: Owner::Elsewhere(name), .. } = &answer.items[srv].record.data {
-                let (name, owner) = (name.clone(), Some(Owner::Elsewhere(name.clone())));
+                let (name, owner) = (name.clone(), Owner::Elsewhere(name.clone()));
                 answer.add_host(UnresolvedHost { name, owner, srv: Some(srv), ttl_secs });
             }
         }

@@ -283,7 +283,9 @@ impl<'a> CatalogLookup<'a> {
             answer.unresolved.clear();
         }
         let for_subnet = matches!(self.lookup, Lookup::Query(_)) && answer.rcode.is_none();
-        if limits.recursion == RecursionPolicy::Allowed && !answer.unresolved.is_empty() {
+        if !answer.unresolved.is_empty()
+            && (limits.recursion == RecursionPolicy::Allowed || !self.view.settings.fallback.is_empty())
+        {
             return Some(WaitsFor::Hosts { answer, zone_at, answers_max, for_subnet });
         }
         answer.resolve(vec![]);

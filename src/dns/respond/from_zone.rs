@@ -1,22 +1,23 @@
-//! Answers queries from zone files. If a CNAME leads into the catalog, the records of the catalog follow. If
-//! it leads out of all zones, recursors resolve it.
+//! Answers queries from zone files. If a CNAME leads into the catalog, the records of the catalog follow. For a client
+//! that asks for recursion, every other target and a delegated name are resolved like a new query.
+
+use std::mem;
 
 use super::{
-    AnswerContext, Name, ResponseLimits, View, WaitsFor,
-    chase::{INSTANCES_MAX, INVALID_ZONE, records_of_set, without_root},
-    context::HOST_TYPES,
+    AnswerContext, CatalogZones, Name, ResponseLimits, View, WaitsFor,
+    chase::{INSTANCES_MAX, INVALID_ZONE, NO_REPLICA, without_root},
 };
 use crate::{
     outage::CatalogState,
     protocol::{
-        AA, Answer, Data, Item, NAME_BYTES_MAX, Owner, QUESTION_AT, Query, Rcode, Record, TC, UnresolvedHost,
+        AA, Answer, Data, Ede, Owner, QUESTION_AT, Query, Rcode, Record, TC,
         message::kind,
         record_writer::RecordWriter,
         response_writer::{put_question, put_refusal},
         wire,
     },
     select::plan::TOO_FEW,
-    zones::{Found, StaticZones, WriteOptions, Zone, ZoneAnswer, write_answer},
+    zones::{End, Place, WriteOptions, Zone, ZoneAnswer, write_answer},
 };
 
 /// A query for a name in a static zone.
@@ -24,6 +25,7 @@ pub struct ZoneQuery<'a> {
     pub view: &'a View<'a>,
     pub query: &'a Query<'a>,
     pub name: &'a Name<'a>,
+    pub catalog_zones: &'a CatalogZones,
     pub limits: &'a ResponseLimits,
     /// The query as the catalog needs it, if a CNAME leads into the catalog. `None` if there is no catalog.
     pub context: Option<AnswerContext<'a>>,
@@ -32,8 +34,8 @@ pub struct ZoneQuery<'a> {
     pub exists: bool,
 }
 
-/// Maximum number of CNAME and DNAME records in a response.
-const CHAIN_MAX: usize = 32;
+pub const TOO_MANY_ALIASES: Ede =
+    Ede { code: 0, text: "the CNAME records are a loop, or there are too many" };
 
 impl ZoneQuery<'_> {
     /// Writes the response to `out`, or returns what it has to wait for. `zone` is `None` if its file has
@@ -63,29 +65,41 @@ impl ZoneQuery<'_> {
         if response.rcode == Rcode::NxDomain && self.exists {
             response.rcode = Rcode::NoError;
         }
+
+        // Continue where the zone files end.
+        let may_recurse = query.rd && limits.allows_recursion();
         let mut ede = None;
-        if let (Some((host, at)), Some(context), false) =
-            (response.leads_to.take(), &self.context, response.is_truncated)
-        {
-            let mut found = cname_target(context, &host, random);
-            if found.rcode == Some(Rcode::NxDomain) && view.state == CatalogState::Incomplete {
-                return Some(WaitsFor::CompleteCatalog { has_alternative: false });
+        match mem::replace(&mut response.end, End::Inside) {
+            End::Delegated { name, referral_at } if may_recurse && self.has_servers(&name) => {
+                out.truncate(referral_at);
+                return Some(wait_for_target(name, response.counts[0], out));
             }
-            if !found.unresolved.is_empty() && limits.allows_recursion() && HOST_TYPES.contains(&query.qtype)
-            {
-                let chain = chain(view.zones, name, query.qtype).into_iter();
-                let items = chain.map(Item::new).chain(found.items).collect();
-                return Some(WaitsFor::Hosts {
-                    answer: Answer { items, ..found },
-                    zone_at: QUESTION_AT,
-                    answers_max: usize::MAX,
-                    for_subnet: false,
-                });
+            end @ (End::InvalidZone | End::Loop) if may_recurse => {
+                let ede = if matches!(end, End::Loop) { TOO_MANY_ALIASES } else { INVALID_ZONE };
+                out.clear();
+                put_refusal(out, query, limits, Rcode::ServFail, 0, Some(ede));
+                return None;
             }
-            found.resolve(vec![]);
-            add_target_records(&found, &host, at, options, &mut response, out);
-            ede = found.ede.filter(|ede| *ede == TOO_FEW && out.len() + ede.bytes() <= options.bytes_max);
+            End::Outside { name, at } => {
+                let found = self.context.as_ref().and_then(|context| cname_target(context, &name, random));
+                let is_missing = found.as_ref().is_some_and(|found| found.rcode == Some(Rcode::NxDomain));
+                if is_missing && view.state == CatalogState::Incomplete {
+                    return Some(WaitsFor::CompleteCatalog { has_alternative: false });
+                }
+                if query.rd && self.must_ask_others(&name, found.as_ref()) {
+                    return Some(wait_for_target(name, response.counts[0], out));
+                }
+                if let Some(mut found) = found {
+                    found.resolve(vec![]);
+                    add_target_records(&found, &name, at, options, &mut response, out);
+                    ede = found
+                        .ede
+                        .filter(|ede| *ede == TOO_FEW && out.len() + ede.bytes() <= options.bytes_max);
+                }
+            }
+            _ => {}
         }
+
         out[2] |= if response.authoritative { AA } else { 0 } | if response.is_truncated { TC } else { 0 };
         out[3] |= response.rcode as u8;
         let [answers, authority, mut additional] = response.counts;
@@ -98,24 +112,57 @@ impl ZoneQuery<'_> {
         }
         None
     }
+
+    /// Returns whether this agent knows servers to ask for a delegated name.
+    fn has_servers(&self, name: &[u8]) -> bool {
+        let ZoneQuery { view, query, .. } = self;
+        let has_glue = || view.zones.place_of(&Name::new(name), query.qtype) != Place::Delegated(Vec::new());
+        query.is_whole()
+            && !kind::NEVER_FORWARDED.contains(&query.qtype)
+            && (view.settings.recursion.resolves(name) || has_glue())
+    }
+
+    /// Returns whether servers, the fallback or recursors may know more about the target of a CNAME. `own` is the
+    /// response of the catalog.
+    fn must_ask_others(&self, target: &[u8], own: Option<&Answer>) -> bool {
+        let settings = self.view.settings;
+        let may_recurse = self.limits.allows_recursion();
+        match own {
+            Some(own) if !own.unresolved.is_empty() => may_recurse || !settings.fallback.is_empty(),
+            Some(own) if own.rcode == Some(Rcode::NxDomain) => !settings.fallback.is_empty(),
+            Some(own) => own.ede == Some(NO_REPLICA),
+            None if self.catalog_zones.split(&Name::new(target)).is_some() => true,
+            None => may_recurse && !settings.recursion.recursors_for(target).is_empty(),
+        }
+    }
 }
 
-/// Returns the response for the target of a CNAME that no zone file contains, with all names written in full.
-fn cname_target(context: &AnswerContext, host: &[u8], random: &mut fastrand::Rng) -> Answer {
+/// Returns that a query waits for a name. `out` has the aliases that lead to it, and is left empty.
+fn wait_for_target(name: Vec<u8>, aliases: u16, out: &mut Vec<u8>) -> WaitsFor {
+    if aliases == 0 {
+        out.clear();
+        return WaitsFor::Recursors;
+    }
+    out[2] |= AA;
+    wire::put_count(out, 1, aliases);
+    let head = out.clone();
+    out.clear();
+    WaitsFor::Target { head, name }
+}
+
+/// Returns the response for the target of a CNAME, with all names written in full. `None` if the catalog of this agent
+/// cannot answer it.
+fn cname_target(context: &AnswerContext, host: &[u8], random: &mut fastrand::Rng) -> Option<Answer> {
     let (name, own) = (Name::new(host), without_root(host));
-    let found = context.look_up_own(&own, context.qtype, INSTANCES_MAX, random);
-    let (Some(depth), Some(mut found)) = (context.zones.split(&name), found) else {
-        let host = UnresolvedHost { name: own, owner: None, srv: None, ttl_secs: u32::MAX };
-        return Answer { unresolved: vec![host], ..Answer::default() };
-    };
+    let depth = context.zones.split(&name).filter(|_| !context.is_without_catalog)?;
+    let mut found = context.look_up_own(&own, context.qtype, INSTANCES_MAX, random)?;
     context.resolve_own_hosts(&mut found, random);
     found.texts.clear();
     let zone = without_root(&host[name.offset(depth)..]);
     let records = found.items.iter_mut().map(|item| &mut item.record).chain(&mut found.authority);
     records.for_each(|record| record.write_in_full(&own, &zone));
-    let owners = found.unresolved.iter_mut().filter_map(|host| host.owner.as_mut());
-    owners.for_each(|owner| owner.write_in_full(&own, &zone));
-    found
+    found.unresolved.iter_mut().for_each(|host| host.owner.write_in_full(&own, &zone));
+    Some(found)
 }
 
 /// Adds the records of a CNAME's target to the message, which contains the name of the target at `at`.
@@ -141,32 +188,6 @@ fn add_target_records(
         response.counts[section] += 1;
     }
     response.rcode = found.rcode.unwrap_or(Rcode::NoError);
-}
-
-/// Returns the CNAME and DNAME records that start at a name, as far as zone files contain them.
-fn chain(files: &StaticZones, name: &Name, qtype: u16) -> Vec<Record> {
-    let (mut chain, mut next) = (Vec::new(), name.wire.to_vec());
-    while chain.len() < CHAIN_MAX {
-        let name = Name::new(&next);
-        let Some(Some(zone)) = files.find(&name, qtype) else { break };
-        let (alias, target) = match zone.find(&name, qtype) {
-            Found::Name(node) => {
-                let Some(set) = node.set(kind::CNAME) else { break };
-                (set, set.data.first().map(|data| data.wire.to_vec()))
-            }
-            Found::BelowDname(dname, label) => {
-                chain.extend(records_of_set(&name.wire[name.offset(label)..], dname));
-                let before = &name.wire[..name.offset(label)];
-                (dname, dname.data.first().map(|data| [before, &data.wire[..]].concat()))
-            }
-            _ => break,
-        };
-        let Some(target) = target.filter(|target| target.len() <= NAME_BYTES_MAX) else { break };
-        let data = Data::Cname(Owner::Elsewhere(without_root(&target)));
-        chain.push(Record { owner: Owner::Elsewhere(without_root(&next)), ttl_secs: alias.ttl_secs, data });
-        next = target;
-    }
-    chain
 }
 
 impl Record {

@@ -71,7 +71,8 @@ impl Responder {
         }
         let reverse_without_ptr = (reverse.is_some() && ptr.is_none()).then_some(exists);
         if let (Some(zone), None) = (served, &ptr) {
-            let zone_query = ZoneQuery { view, query, name, limits, context, exists };
+            let zone_query =
+                ZoneQuery { view, query, name, catalog_zones: &self.zones, limits, context, exists };
             let waits_for = zone_query.write_response(zone.as_deref(), &mut self.random, out);
             let progress = waits_for.map_or(Progress::Written, Progress::Deferred);
             return Attempt { kind: QueryKind::StaticZone, progress, reverse_without_ptr };
@@ -81,7 +82,7 @@ impl Responder {
             .and_then(|reverse| reverse.zone.or((exists && reverse.is_address()).then_some(0)))
             .filter(|label| *label > 0 || !limits.is_for_parent(query));
         let Some((label, context)) = zone.zip(context) else {
-            let progress = forward_or_refuse(settings, query, limits, out);
+            let progress = forward_or_refuse(settings, query, limits, self.is_for_alias, out);
             let kind = if progress.is_deferred() { QueryKind::Recursion } else { QueryKind::Outside };
             return Attempt { kind, progress, reverse_without_ptr };
         };
@@ -119,10 +120,14 @@ fn forward_or_refuse(
     settings: &Settings,
     query: &Query,
     limits: &ResponseLimits,
+    is_for_alias: bool,
     out: &mut Vec<u8>,
 ) -> Progress {
+    let recursion = &settings.recursion;
+    let has_recursors =
+        recursion.resolves(query.name) || is_for_alias && !recursion.recursors_for(query.name).is_empty();
     let ede = match limits.recursion {
-        RecursionPolicy::Allowed if !settings.recursion.resolves(query.name) => Some(NOT_OURS),
+        RecursionPolicy::Allowed if !has_recursors => Some(NOT_OURS),
         RecursionPolicy::Allowed if query.is_whole() && !kind::NEVER_FORWARDED.contains(&query.qtype) => {
             return Progress::Deferred(WaitsFor::Recursors);
         }

@@ -275,6 +275,12 @@ pub struct DeferredQuery {
 pub enum WaitsFor {
     /// The complete response of a recursor.
     Recursors,
+    /// The response for the name to which the aliases of a zone file lead.
+    Target {
+        /// The response with only those aliases, and without an OPT record.
+        head: Vec<u8>,
+        name: Vec<u8>,
+    },
     /// Records of host names, which recursors must resolve to complete `answer`.
     Hosts {
         answer: Answer,
@@ -389,6 +395,7 @@ impl DeferredQuery {
             WaitsFor::CompleteCatalog { .. } => COMPLETION_TIMEOUT + recursion.total_timeout(),
             // The CNAME of a recursor may lead into the catalog.
             WaitsFor::Recursors
+            | WaitsFor::Target { .. }
             | WaitsFor::FormerName { .. }
             | WaitsFor::Catalog { .. }
             | WaitsFor::Signature { .. }

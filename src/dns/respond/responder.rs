@@ -46,6 +46,8 @@ pub struct Responder {
     port: u16,
     /// Whether a server has found that the queried reverse name exists.
     pub(super) reverse_exists: bool,
+    /// Whether the queries are for the targets of aliases, which even the resolver of this host may be asked for.
+    pub(crate) is_for_alias: bool,
     /// Whether responses are signed if the zone has keys. Off if the caller signs them.
     pub(crate) signs: bool,
     /// Space in the current response that its signatures need.
@@ -103,6 +105,7 @@ impl Responder {
             has_last_resort: true,
             port: 0,
             reverse_exists: false,
+            is_for_alias: false,
             signs: true,
             reserved_bytes: 0,
             stats,

@@ -94,7 +94,7 @@ impl DeferredQueries {
             stop.clone(),
             tls,
             LoopMarker::for_recursors,
-            Box::new(Shared::own_names(published)),
+            Box::new(Shared::places(published)),
         );
         let stats = QueryTransport::ALL.map(|transport| counters.add_stats(transport));
         let own_handler = (forwarder.clone().filter(|_| published.token_catalogs.is_some()))
@@ -234,9 +234,10 @@ impl Shared {
     fn acquire(&self, waits_for: &WaitsFor, client: &Client, settings: &Settings) -> Result<Permit, Ede> {
         let recursions_max = settings.recursion.in_flight_max;
         let (limiter, limits, too_many) = match waits_for {
-            WaitsFor::Recursors | WaitsFor::Hosts { .. } | WaitsFor::FormerName { .. } => {
-                (&self.recursion_limiter, recursions_max, TOO_MANY_RECURSIVE)
-            }
+            WaitsFor::Recursors
+            | WaitsFor::Target { .. }
+            | WaitsFor::Hosts { .. }
+            | WaitsFor::FormerName { .. } => (&self.recursion_limiter, recursions_max, TOO_MANY_RECURSIVE),
             WaitsFor::Fallback { .. } => (&self.fallback_limiter, recursions_max, TOO_MANY_FOR_FALLBACK),
             WaitsFor::Signature { .. } => (&self.signing.limiter, signing::WAITING_MAX, TOO_MANY_SIGNATURES),
             WaitsFor::CompleteCatalog { .. } => (&self.forward_limiter, FORWARDED_MAX, NOT_READY),
@@ -301,6 +302,9 @@ impl Shared {
                     self.ask_for_reverse_name(&client, &packet, token.as_ref(), &settings).await
                 }
                 WaitsFor::Recursors => Err(self.recurse(&client, &query, &settings, hops).await),
+                WaitsFor::Target { head, name } => {
+                    Err(self.follow_zone((&head, &name), (&client, &query), &settings, hops).await)
+                }
                 WaitsFor::FormerName { otherwise } => {
                     let former = self.recurse(&client, &query, &settings, hops).await;
                     let has_name = records(&former).iter().any(|(.., record)| record.kind == kind::PTR);

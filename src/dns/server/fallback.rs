@@ -11,6 +11,7 @@ use crate::{
     respond::{ResponseLimits, WaitsFor},
     settings::{Recursion, Settings},
     stats::Counters,
+    zones::Place,
 };
 
 /// Client for the servers in [`Settings::fallback`].
@@ -35,8 +36,8 @@ impl Fallback {
         stop: CancellationToken,
     ) -> Fallback {
         // The CNAMEs of Consul lead to names that Consul has resolved.
-        let is_own = Box::new(|_: &[u8], _| false);
-        Fallback(Recursors::new(runtime, tasks, counters, stop, None, LoopMarker::for_fallback, is_own))
+        let places = Box::new(|_: &[u8], _| Place::Outside);
+        Fallback(Recursors::new(runtime, tasks, counters, stop, None, LoopMarker::for_fallback, places))
     }
 
     /// Returns the response of the first server that has one, or `otherwise` if the fallback does not have the name

@@ -6,7 +6,7 @@ use super::{
     zone::{Data, EmbeddedName, Found, RecordSet, Zone},
 };
 use crate::{
-    protocol::{NAME_BYTES_MAX, POINTER_END, QUESTION_AT, Rcode, message::kind, wire},
+    protocol::{POINTER_END, QUESTION_AT, Rcode, message::kind, wire},
     respond::Name,
 };
 
@@ -29,8 +29,21 @@ pub struct ZoneAnswer {
     pub is_truncated: bool,
     /// Number of records in the answer, authority and additional sections.
     pub counts: [u16; 3],
-    /// Target of the last CNAME, if no static zone contains it: the name, and its position in the message.
-    pub leads_to: Option<(Vec<u8>, usize)>,
+    pub end: End,
+}
+
+/// Where the aliases of an answer end.
+pub enum End {
+    /// The answer is complete.
+    Inside,
+    /// No static zone contains this name. It is at the position `at` of the message.
+    Outside { name: Vec<u8>, at: usize },
+    /// This name is delegated. Its referral begins at the position `referral_at`.
+    Delegated { name: Vec<u8>, referral_at: usize },
+    /// They lead into a zone whose file has errors.
+    InvalidZone,
+    /// They are a loop, or there are too many.
+    Loop,
 }
 
 /// Appends the records of an answer to `out`, which already contains the question. `name` is in `zone`.
@@ -50,7 +63,7 @@ pub fn write_answer(
         authoritative: true,
         is_truncated: false,
         counts: [0; 3],
-        leads_to: None,
+        end: End::Inside,
     };
     let (followed, additional) = ([None; HOPS_MAX], Vec::new());
     let mut writer = Writer { zones, qtype, options, random, out, response, followed, additional };
@@ -112,30 +125,29 @@ impl<'z> Writer<'z, '_> {
             }
             Found::Delegated(servers, label) => {
                 self.response.authoritative = hop > 0;
+                self.response.end =
+                    End::Delegated { name: current.name.wire.to_vec(), referral_at: self.out.len() };
                 let cut = current.name.between(label, current.zone.depth_of(current.name));
                 self.put_set(AUTHORITY, servers, current.position_of(label), current, Some(cut));
             }
             Found::BelowDname(dname, label) => self.follow_dname(current, dname, label, hop),
-            Found::Name(node) => match node.set(kind::CNAME) {
-                Some(alias) if !matches!(self.qtype, kind::CNAME | kind::ANY) => {
-                    self.follow_cname(current, alias, hop);
+            Found::Cname(alias) => self.follow_cname(current, alias, hop),
+            Found::Name(node) => {
+                let qtype = self.qtype;
+                let wanted = |set: &&RecordSet| qtype == kind::ANY || set.kind == qtype;
+                let mut found = node.sets.iter().filter(wanted).peekable();
+                if found.peek().is_none() {
+                    self.put_negative(current);
                 }
-                _ => {
-                    let qtype = self.qtype;
-                    let wanted = |set: &&RecordSet| qtype == kind::ANY || set.kind == qtype;
-                    let mut found = node.sets.iter().filter(wanted).peekable();
-                    if found.peek().is_none() {
-                        self.put_negative(current);
-                    }
-                    found.all(|set| self.put_set(ANSWER, set, current.position_of(0), current, None));
-                }
-            },
+                found.all(|set| self.put_set(ANSWER, set, current.position_of(0), current, None));
+            }
         }
     }
 
     fn follow_cname(&mut self, current: &CurrentName<'z, '_>, alias: &'z RecordSet, hop: usize) {
         let Some(data) = alias.data.first() else { return };
         if self.followed.iter().flatten().any(|followed| std::ptr::eq(*followed, alias)) {
+            self.response.end = End::Loop;
             return;
         }
         self.followed[hop] = Some(alias);
@@ -163,11 +175,10 @@ impl<'z> Writer<'z, '_> {
         if self.put(ANSWER, current.position_of(label), dname, data, current.zone_at).is_none() {
             return self.mark_truncated();
         }
-        let target = [&current.name.wire[..current.name.offset(label)], &data.wire[..]].concat();
-        if target.len() > NAME_BYTES_MAX {
+        let Some(target) = dname.substitute(current.name, label) else {
             self.response.rcode = Rcode::YxDomain;
             return;
-        }
+        };
         let alias = Data { wire: target.as_slice().into(), names: [].into() };
         let set = RecordSet { kind: kind::CNAME, ttl_secs: dname.ttl_secs, data: vec![] };
         match self.put(ANSWER, current.position_of(0), &set, &alias, current.zone_at) {
@@ -186,8 +197,9 @@ impl<'z> Writer<'z, '_> {
                 current.zone_at = current.position_of(zone.depth_of(name));
                 self.answer(&current, hop + 1);
             }
-            Some(_) => {}
-            None => self.response.leads_to = Some((name.wire.to_vec(), at)),
+            Some(Some(_)) => self.response.end = End::Loop,
+            Some(None) => self.response.end = End::InvalidZone,
+            None => self.response.end = End::Outside { name: name.wire.to_vec(), at },
         }
     }
 

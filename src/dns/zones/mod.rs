@@ -23,10 +23,10 @@ mod svcb;
 mod text;
 mod zone;
 
-pub use answer::{WriteOptions, ZoneAnswer, write_answer};
+pub use answer::{End, WriteOptions, ZoneAnswer, write_answer};
 pub use display::data_text;
 pub use files::{LoadEvent, ZoneFiles};
 pub use origin::parse as parse_origin;
 pub use rdata::{type_name, type_number};
-pub use static_zones::{Served, StaticZoneStatus, StaticZones};
+pub use static_zones::{Place, Served, StaticZoneStatus, StaticZones};
 pub use zone::{Found, RecordSet, Zone, display_name};

@@ -1,12 +1,12 @@
 //! The set of all static zones.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use ahash::AHashMap;
 
 use super::{
     builtin,
-    zone::{self, Zone},
+    zone::{self, Found, Zone},
 };
 use crate::respond::Name;
 
@@ -19,6 +19,16 @@ pub struct StaticZones {
 
 /// A static zone. `None` if its file has errors and was never valid. Its names get SERVFAIL then.
 pub type Served = Option<Arc<Zone>>;
+
+/// Who has the records of a name.
+#[derive(PartialEq)]
+pub enum Place {
+    /// This agent.
+    Own,
+    /// The name servers of a delegation in a zone file. Contains those of their addresses that the file has.
+    Delegated(Vec<IpAddr>),
+    Outside,
+}
 
 /// Summary of a static zone.
 pub struct StaticZoneStatus {
@@ -60,6 +70,16 @@ impl StaticZones {
     fn add(&mut self, name: Box<[u8]>, served: Served) {
         self.labels_max = self.labels_max.max(zone::labels(&name).count());
         self.zones.insert(name, served);
+    }
+
+    pub fn place_of(&self, name: &Name, qtype: u16) -> Place {
+        match self.find(name, qtype) {
+            None => Place::Outside,
+            Some(Some(zone)) if let Found::Delegated(servers, _) = zone.find(name, qtype) => {
+                Place::Delegated(zone.glue(servers))
+            }
+            Some(_) => Place::Own,
+        }
     }
 
     /// Returns the zone that contains a name. The longest one counts, but DS records are in the parent zone

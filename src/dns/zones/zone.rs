@@ -1,7 +1,7 @@
 //! A zone in memory. Its rules (RFC 1034 §4.2, RFC 2181 §10) are checked when it is built, so that a `Zone`
 //! is always valid.
 
-use std::cell::LazyCell;
+use std::{cell::LazyCell, net::IpAddr};
 
 use ahash::{AHashMap, AHashSet};
 
@@ -87,6 +87,8 @@ pub struct Record {
 /// Result of searching a name in a zone. Labels are numbered from the left.
 pub enum Found<'z> {
     Name(&'z Node),
+    /// The name has this CNAME, which a query of its type follows.
+    Cname(&'z RecordSet),
     /// The name is in a delegated zone, which begins at this label. Contains its name servers.
     Delegated(&'z RecordSet, usize),
     /// The name is below a DNAME, whose name begins at this label.
@@ -164,6 +166,15 @@ impl Zone {
 
     /// Searches a name that is in this zone (RFC 1034 §4.3.2, RFC 4592 §3.3.1, RFC 6672 §3.2).
     pub fn find(&self, name: &Name, qtype: u16) -> Found<'_> {
+        match self.find_node(name, qtype) {
+            Found::Name(node) if !matches!(qtype, kind::CNAME | kind::ANY) => {
+                node.set(kind::CNAME).map_or(Found::Name(node), Found::Cname)
+            }
+            found => found,
+        }
+    }
+
+    fn find_node(&self, name: &Name, qtype: u16) -> Found<'_> {
         let depth = self.depth_of(name);
         let (mut above, shared_bytes) =
             (None, LazyCell::new(|| self.ancestors.shared_bytes(name.between(0, depth))));
@@ -202,6 +213,13 @@ impl Zone {
     pub fn addresses(&self, key: &[u8], even_hidden: bool) -> impl Iterator<Item = &RecordSet> {
         let node = self.nodes.get(key).filter(|node| even_hidden || !node.hidden);
         node.into_iter().flat_map(|node| [kind::A, kind::AAAA].into_iter().filter_map(|kind| node.set(kind)))
+    }
+
+    /// Returns the addresses that this zone has for the name servers of a delegation.
+    pub fn glue(&self, servers: &RecordSet) -> Vec<IpAddr> {
+        let names = servers.data.iter().flat_map(|data| &data.names).filter(|name| name.zone_start.is_some());
+        let sets = names.flat_map(|name| self.addresses(&name.key, true));
+        sets.flat_map(|set| set.data.iter().filter_map(|data| data.address(set.kind))).collect()
     }
 
     fn wildcard(&self, encloser: &[u8]) -> Found<'_> {
@@ -280,7 +298,25 @@ impl Node {
     }
 }
 
+impl RecordSet {
+    /// Returns the name to which this DNAME leads a name below it. `label` is where the name of the DNAME begins. `None` if
+    /// the result is too long (RFC 6672 §2.2).
+    pub fn substitute(&self, name: &Name, label: usize) -> Option<Vec<u8>> {
+        let target = [&name.wire[..name.offset(label)], &self.data.first()?.wire[..]].concat();
+        (target.len() <= NAME_BYTES_MAX).then_some(target)
+    }
+}
+
 impl Data {
+    /// Returns the address in a record of the type A or AAAA.
+    pub fn address(&self, kind: u16) -> Option<IpAddr> {
+        match kind {
+            kind::A => self.wire.first_chunk::<4>().map(|octets| (*octets).into()),
+            kind::AAAA => self.wire.first_chunk::<16>().map(|octets| (*octets).into()),
+            _ => None,
+        }
+    }
+
     fn new(kind: u16, data: Rdata, zone: &[u8]) -> Self {
         let compress =
             matches!(kind, kind::NS | kind::CNAME | kind::SOA | kind::PTR | kind::MX) && zone.len() > 2;

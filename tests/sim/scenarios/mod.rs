@@ -12,6 +12,7 @@ mod consul_snapshot;
 mod corrections;
 mod datacenters;
 mod default_audit;
+mod delegations;
 mod departures;
 mod dials;
 mod early_images;
@@ -110,6 +111,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     corrections::SCENARIOS,
     datacenters::SCENARIOS,
     default_audit::SCENARIOS,
+    delegations::SCENARIOS,
     departures::SCENARIOS,
     dials::SCENARIOS,
     early_images::SCENARIOS,

@@ -11,17 +11,17 @@ use tokio::{task::JoinSet, time};
 use super::Shared;
 use crate::{
     protocol::{
-        Answer, Ede, HOSTS_MAX, HostRecords, Opt, Parsed, Query, Rcode, Record,
+        Answer, Ede, HOSTS_MAX, HostRecords, Opt, Parsed, Query, Rcode, Record, message::kind,
         response_writer::put_servfail, wire,
     },
     recursor::{Age, Aliases, Failure, LookupResult, Question, encode_query},
     respond::{
         CatalogZones, Client, DeferredQuery, FORWARD_TIMEOUT, Name, Outcome, Published, Responder,
-        ResponseLimits, Transport,
-        chase::{host_types, zone_file_answer},
+        ResponseLimits, Transport, chase::host_types, from_zone::TOO_MANY_ALIASES,
     },
     settings::Settings,
     stats::QueryKind,
+    zones::Place,
 };
 use lictor_io::task::SpawnBoxed;
 
@@ -35,7 +35,6 @@ const HOST_BYTES_MAX: u16 = 8192;
 const OTHER_HOSTS_WAIT: Duration = Duration::from_millis(500);
 const RECURSORS_REFUSED: Ede = Ede { code: 22, text: "no recursor could answer the query" };
 const NO_RECURSOR: Ede = Ede { code: 23, text: "no recursor responds" };
-const TOO_MANY_ALIASES: Ede = Ede { code: 0, text: "the CNAME records are a loop, or there are too many" };
 const NO_TARGET: Ede = Ede { code: 0, text: "the target of a CNAME record has no usable response" };
 
 thread_local! {
@@ -44,13 +43,15 @@ thread_local! {
 }
 
 impl Shared {
-    /// Returns a function that checks whether the catalog or a zone file answers a name and type.
-    pub(super) fn own_names(published: &Published) -> impl Fn(&[u8], u16) -> bool + Send + Sync + use<> {
+    /// Returns a function that says who has the records of a name and type.
+    pub(super) fn places(published: &Published) -> impl Fn(&[u8], u16) -> Place + Send + Sync + use<> {
         let (settings, zones) = (published.settings.clone(), published.zones.clone());
         move |name, qtype| {
             let name = Name::new(name);
-            CatalogZones::new(&settings.load()).split(&name).is_some()
-                || zone_file_answer(&zones.load(), &name, qtype).is_some()
+            match CatalogZones::new(&settings.load()).split(&name) {
+                Some(_) => Place::Own,
+                None => zones.load().place_of(&name, qtype),
+            }
         }
     }
 
@@ -67,9 +68,9 @@ impl Shared {
         };
         match put_result(out, query, limits, &result) {
             None => {}
-            Some(aliases) => match self.answer_target(&deferred.client, &aliases) {
+            Some(aliases) => match self.answer_target(&deferred.client, &aliases.next_query) {
                 (Ok(response), is_choice) => {
-                    *out = join(aliases, &response, is_choice, query, limits);
+                    *out = join(aliases, Ok((response, is_choice)), query, limits);
                     if deferred.is_of_host {
                         self.spread(out);
                     }
@@ -89,7 +90,7 @@ impl Shared {
         settings: &Settings,
         hops: u8,
     ) -> Vec<u8> {
-        let deadline = time::Instant::now() + settings.recursion.total_timeout() + FORWARD_TIMEOUT;
+        let deadline = deadline(settings);
         let result = self.recursors.ask(Question::new(query), &settings.recursion).await;
         self.follow(&result, (client, query), settings, hops, deadline).await
     }
@@ -105,36 +106,57 @@ impl Shared {
     ) -> Vec<u8> {
         let (limits, mut out) = (ResponseLimits::new(settings, client, query), Vec::new());
         let Some(aliases) = put_result(&mut out, query, &limits, result) else { return out };
-        let target = async {
-            if hops >= HOPS_MAX {
-                return Err(TOO_MANY_ALIASES);
-            }
-            let (answered, is_choice) = self.answer_target(client, &aliases);
-            let response = match answered {
-                Ok(response) => response,
-                Err(deferred) => self.wait_for_target(*deferred, settings, hops + 1)?.await,
-            };
-            Ok((response, is_choice))
+        let target = self.resolve(client, &aliases.next_query, settings, hops, deadline).await;
+        join(aliases, target, query, &limits)
+    }
+
+    /// Returns the response with the aliases of a zone file, and with the records of the `name` to which they lead.
+    pub(super) async fn follow_zone(
+        self: &Arc<Self>,
+        (head, name): (&[u8], &[u8]),
+        (client, query): (&Client, &Query<'_>),
+        settings: &Settings,
+        hops: u8,
+    ) -> Vec<u8> {
+        let limits = ResponseLimits::new(settings, client, query);
+        let Some(aliases) = Aliases::of_head(head, name, query, &limits) else {
+            return servfail(query, &limits, NO_TARGET);
         };
-        match time::timeout_at(deadline, target).await.unwrap_or(Err(NO_TARGET)) {
-            Ok((response, is_choice)) => return join(aliases, &response, is_choice, query, &limits),
-            Err(ede) => put_servfail(&mut out, query, &limits, ede),
+        let target = self.resolve(client, &aliases.next_query, settings, hops, deadline(settings)).await;
+        join(aliases, target, query, &limits)
+    }
+
+    /// Answers a query of this agent like one of the client. Also returns whether the response is a selection of instances.
+    async fn resolve(
+        self: &Arc<Self>,
+        client: &Client,
+        packet: &[u8],
+        settings: &Settings,
+        hops: u8,
+        deadline: time::Instant,
+    ) -> Result<(Vec<u8>, bool), Ede> {
+        if hops >= HOPS_MAX {
+            return Err(TOO_MANY_ALIASES);
         }
-        out
+        let (answered, is_choice) = self.answer_target(client, packet);
+        let response = match answered {
+            Ok(response) => response,
+            Err(deferred) => {
+                let response = self.wait_for_target(*deferred, settings, hops + 1)?;
+                time::timeout_at(deadline, response).await.map_err(|_| NO_TARGET)?
+            }
+        };
+        Ok((response, is_choice))
     }
 
     /// Returns the response for the target of CNAMEs, or the query for it if that must wait. Also returns whether the
     /// response is a selection of instances.
-    fn answer_target(
-        &self,
-        client: &Client,
-        aliases: &Aliases,
-    ) -> (Result<Vec<u8>, Box<DeferredQuery>>, bool) {
+    fn answer_target(&self, client: &Client, packet: &[u8]) -> (Result<Vec<u8>, Box<DeferredQuery>>, bool) {
         let (snapshot, mut response) = (self.published.load(), Vec::new());
         let view = snapshot.view();
         let mut responder = RESPONDER.take().unwrap_or_else(|| Box::new(Responder::new(fastrand::u64(..))));
-        responder.forwarding = self.forwarding;
-        let report = responder.respond_with_report(&view, client, &aliases.next_query, &mut response);
+        (responder.forwarding, responder.is_for_alias) = (self.forwarding, true);
+        let report = responder.respond_with_report(&view, client, packet, &mut response);
         let answered = match report.outcome {
             Outcome::Deferred(deferred) => Err(deferred),
             Outcome::Answered | Outcome::NoResponse => Ok(response),
@@ -174,9 +196,13 @@ impl Shared {
         let mut deadline = time::Instant::now() + settings.recursion.total_timeout() + OTHER_HOSTS_WAIT;
         let (client, hops) =
             (Client { transport: Transport::Udp, ..*client }, hops.saturating_add(HOST_HOPS));
+        let may_recurse = ResponseLimits::new(settings, &client, query).allows_recursion();
         for (at, host) in hosts.iter().enumerate() {
             let name = [&host.name[..], &[0]].concat();
-            if settings.recursion.recursors_for(&name).is_empty() {
+            // An own name is still unresolved if the fallback may have it.
+            let has_servers =
+                may_recurse && !self.recursors.servers_for(&name, kind::A, &settings.recursion).is_empty();
+            if !has_servers && !self.recursors.is_own(&name) {
                 continue;
             }
             for qtype in host_types(query.qtype) {
@@ -209,11 +235,15 @@ impl Shared {
     ) -> LookupResult {
         let failed = LookupResult::Failed(Failure::Refused(None));
         let Parsed::Query(query) = wire::parse(&packet) else { return failed };
-        let result = self.recursors.ask(Question::new(&query), &settings.recursion).await;
-        if !matches!(&result, LookupResult::Response(response, _) if response.target().is_some()) {
-            return result;
-        }
-        let response = self.follow(&result, (&client, &query), &settings, hops, deadline).await;
+        let response = if self.recursors.is_own(query.name) {
+            self.resolve(&client, &packet, &settings, hops, deadline).await.unwrap_or_default().0
+        } else {
+            let result = self.recursors.ask(Question::new(&query), &settings.recursion).await;
+            if !matches!(&result, LookupResult::Response(response, _) if response.target().is_some()) {
+                return result;
+            }
+            self.follow(&result, (&client, &query), &settings, hops, deadline).await
+        };
         let response = Question::new(&query).read_message(&response);
         response.map_or(failed, |response| LookupResult::Response(Arc::new(response), Age::New))
     }
@@ -257,11 +287,24 @@ fn put_result(
     None
 }
 
-/// Returns the response with the CNAMEs and the records of their target.
-fn join(aliases: Aliases, target: &[u8], is_choice: bool, query: &Query, limits: &ResponseLimits) -> Vec<u8> {
-    aliases.join(target, is_choice).unwrap_or_else(|| {
-        let mut out = Vec::new();
-        put_servfail(&mut out, query, limits, NO_TARGET);
-        out
-    })
+/// Returns the response with the CNAMEs and the result of [`Shared::resolve`] for their target.
+fn join(
+    aliases: Aliases,
+    target: Result<(Vec<u8>, bool), Ede>,
+    query: &Query,
+    limits: &ResponseLimits,
+) -> Vec<u8> {
+    let joined = target.and_then(|(response, is_choice)| aliases.join(&response, is_choice).ok_or(NO_TARGET));
+    joined.unwrap_or_else(|ede| servfail(query, limits, ede))
+}
+
+fn servfail(query: &Query, limits: &ResponseLimits, ede: Ede) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_servfail(&mut out, query, limits, ede);
+    out
+}
+
+/// Returns the time at which a query that begins now stops waiting for the target of its CNAMEs.
+fn deadline(settings: &Settings) -> time::Instant {
+    time::Instant::now() + settings.recursion.total_timeout() + FORWARD_TIMEOUT
 }
