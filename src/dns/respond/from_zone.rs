@@ -4,7 +4,7 @@
 use std::mem;
 
 use super::{
-    AnswerContext, CatalogZones, Name, ResponseLimits, View, WaitsFor,
+    AnswerContext, CatalogZones, NOT_READY, Name, ResponseLimits, View, WaitsFor,
     chase::{INSTANCES_MAX, INVALID_ZONE, NO_REPLICA, without_root},
 };
 use crate::{
@@ -80,6 +80,11 @@ impl ZoneQuery<'_> {
                 put_refusal(out, query, limits, Rcode::ServFail, 0, Some(ede));
                 return None;
             }
+            End::Outside { name, .. } if query.rd && self.is_unreachable(&name) => {
+                out.clear();
+                put_refusal(out, query, limits, Rcode::ServFail, 0, Some(NOT_READY));
+                return None;
+            }
             End::Outside { name, at } => {
                 let found = self.context.as_ref().and_then(|context| cname_target(context, &name, random));
                 let is_missing = found.as_ref().is_some_and(|found| found.rcode == Some(Rcode::NxDomain));
@@ -120,6 +125,13 @@ impl ZoneQuery<'_> {
         query.is_whole()
             && !kind::NEVER_FORWARDED.contains(&query.qtype)
             && (view.settings.recursion.resolves(name) || has_glue())
+    }
+
+    /// Returns whether a name belongs to the catalog, and this agent can neither read that, wait for it, nor ask a server.
+    fn is_unreachable(&self, name: &[u8]) -> bool {
+        self.context.is_none()
+            && self.view.state != CatalogState::Incomplete
+            && self.catalog_zones.split(&Name::new(name)).is_some()
     }
 
     /// Returns whether servers, the fallback or recursors may know more about the target of a CNAME. `own` is the
