@@ -347,7 +347,7 @@ fn is_parent_of_tag(entry: &ServiceEntry, text: &str) -> bool {
 
 /// Returns the digits of a name that may be the start of a node's ID. As in Consul, the last character of a text with odd
 /// length is ignored, and the number of digits must be even.
-pub fn id_digits(text: &str) -> Option<String> {
+fn id_digits(text: &str) -> Option<String> {
     let digits = text.get(..text.len() & !1)?.replace('-', "");
     let is_id = digits.len() >= ID_DIGITS_MIN
         && digits.len().is_multiple_of(2)

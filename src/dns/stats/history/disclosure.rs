@@ -5,10 +5,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use crate::{
-    respond::{
-        CatalogZones, DatacenterLabels, DatacenterPosition, Lookup, Name, NamePart, answer::id_digits,
-        name::KEYWORDS,
-    },
+    respond::{CatalogZones, DatacenterLabels, DatacenterPosition, Lookup, Name, NamePart, name::KEYWORDS},
     select::Datacenters,
 };
 use lictor_catalog::Catalog;
@@ -90,8 +87,12 @@ impl NameReader {
 
 /// Returns what the name of a node reveals, or the start of its ID. `catalog` is that of the node's datacenter.
 fn of_node(text: String, catalog: Option<&Catalog>) -> Disclosure {
-    let is_name = catalog.is_some_and(|catalog| catalog.node(&text).is_some());
-    let Some(digits) = id_digits(&text).filter(|_| !is_name) else { return Disclosure::Node(text) };
+    // The last character of an ID with odd length is ignored.
+    let digits = text.get(..text.len() & !1).unwrap_or_default().replace('-', "");
+    let may_be_id = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if !may_be_id || catalog.is_some_and(|catalog| catalog.node(&text).is_some()) {
+        return Disclosure::Node(text);
+    }
     let entry = catalog.and_then(|catalog| catalog.node_by_id_prefix(&digits));
     entry.map_or(Disclosure::AnyNode, |entry| Disclosure::Node(entry.node().name.to_string()))
 }
@@ -123,7 +124,7 @@ mod tests {
             ),
             (r#"Node("oak.lan")"#, "oak.lan.node.consul oak.lan.node.south.dc.consul"),
             (r#"Query("geo")"#, "geo.query.consul _geo._tcp.query.consul geo.query.south.consul"),
-            ("AnyNode", "4ad1f9c0.node.consul 4ad1f9c0x.node.consul 4ad1f9c0-11.node.south.consul"),
+            ("AnyNode", "4ad1.node.consul 4ad1x.node.consul 4ad1f9c0-11.node.south.consul"),
             (
                 "AnyHost",
                 "example.com pay.service.consul.example.com pay.consul pay.typo.consul 0a000001.addr.consul \
