@@ -69,12 +69,12 @@ fn client_agent_counts_its_queries_and_shows_the_names_that_a_token_may_read() {
     let expected = [
         "4 web.service.consul.",
         "2 vault.service.consul.",
-        "1 4ad1f9c0.node.consul.",
         "1 vault.service.consul.example.com.",
+        "1 4ad1f9c0.node.consul.",
     ];
     assert_eq!(names(&history(&client, "").0["Names"]), expected);
     let (readable, is_filtered) = history(&server, READER);
-    assert_eq!(names(&readable["Names"]), [expected[0], expected[2]]);
+    assert_eq!(names(&readable["Names"]), [expected[0], expected[3]]);
     assert!(is_filtered && names(&readable["MissingNames"]).len() == 1, "{readable}");
     let readable = history(&client, READER).0.to_string();
     assert!(readable.contains("web") && !readable.contains("vault"), "{readable}");
