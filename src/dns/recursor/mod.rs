@@ -67,7 +67,7 @@ pub struct Recursors {
     shared: Arc<Shared>,
 }
 
-/// Returns who has the records of a name in wire form and a type.
+/// Returns which servers are authoritative for a name in wire form and a record type.
 pub type Places = Box<dyn Fn(&[u8], u16) -> Place + Send + Sync>;
 
 struct Shared {

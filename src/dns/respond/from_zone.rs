@@ -127,7 +127,7 @@ impl ZoneQuery<'_> {
             && (view.settings.recursion.resolves(name) || has_glue())
     }
 
-    /// Returns whether a name belongs to the catalog, and this agent can neither read that, wait for it, nor ask a server.
+    /// Returns whether a name needs the catalog, although this agent has none, is not loading one, and cannot ask a server.
     fn is_unreachable(&self, name: &[u8]) -> bool {
         self.context.is_none()
             && self.view.state != CatalogState::Incomplete
@@ -149,7 +149,7 @@ impl ZoneQuery<'_> {
     }
 }
 
-/// Returns that a query waits for a name. `out` has the aliases that lead to it, and is left empty.
+/// Defers a query until `name` is resolved. `out` has the response with the aliases that lead to it, and is cleared.
 fn wait_for_target(name: Vec<u8>, aliases: u16, out: &mut Vec<u8>) -> WaitsFor {
     if aliases == 0 {
         out.clear();

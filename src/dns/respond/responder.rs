@@ -46,7 +46,7 @@ pub struct Responder {
     port: u16,
     /// Whether a server has found that the queried reverse name exists.
     pub(super) reverse_exists: bool,
-    /// Whether the queries are for the targets of aliases, which even the resolver of this host may be asked for.
+    /// Whether the queries are for the targets of aliases. Unlike those of clients, they may go to a `HostStub` recursor.
     pub(crate) is_for_alias: bool,
     /// Whether responses are signed if the zone has keys. Off if the caller signs them.
     pub(crate) signs: bool,

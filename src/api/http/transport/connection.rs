@@ -193,7 +193,7 @@ impl Connection {
             Some(Ok(Grant { permit, beyond })) => (self.respond(request, beyond).await, Some(permit)),
             Some(Err(reached)) => (rejection_response(reached), None),
         };
-        // Other requests share this connection, so an error replaces its closing.
+        // This connection cannot be closed instead, because other requests share it.
         if is_signal && self.router.api().stop.is_cancelled() {
             *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
         }

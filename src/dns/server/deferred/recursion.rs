@@ -126,7 +126,7 @@ impl Shared {
         join(aliases, target, query, &limits)
     }
 
-    /// Answers a query of this agent like one of the client. Also returns whether the response is a selection of instances.
+    /// Answers a follow-up query as if the client had sent it. Also returns whether the response is a selection of instances.
     async fn resolve(
         self: &Arc<Self>,
         client: &Client,
@@ -199,7 +199,7 @@ impl Shared {
         let may_recurse = ResponseLimits::new(settings, &client, query).allows_recursion();
         for (at, host) in hosts.iter().enumerate() {
             let name = [&host.name[..], &[0]].concat();
-            // An own name is still unresolved if the fallback may have it.
+            // A name in the catalog needs no recursor. It is unresolved only because the fallback may have it.
             let has_servers =
                 may_recurse && !self.recursors.servers_for(&name, kind::A, &settings.recursion).is_empty();
             if !has_servers && !self.recursors.is_own(&name) {
