@@ -1,7 +1,7 @@
 //! Index of the checks that do not pass, and of their nodes and services. With it, an overview of a large catalog does
 //! not read all records.
 
-use std::{borrow::Cow, cmp::Ordering, sync::Arc};
+use std::{borrow::Cow, cmp::Ordering, collections::BTreeSet, sync::Arc};
 
 use ahash::AHashSet;
 use imbl::{OrdMap, OrdSet};
@@ -91,6 +91,16 @@ fn set(names: &mut OrdSet<Key>, name: &Key, was_failing: bool, is_failing: bool)
 }
 
 impl Catalog {
+    /// Returns the names of the nodes that have a check with a status other than passing, also one of an instance on standby.
+    pub fn nodes_with_failing_checks(&self, status: &Status) -> BTreeSet<Key> {
+        let counted = self.failing.checks.iter().map(|check| &check.0);
+        let with_roles = self.failing.candidates.keys().filter_map(|name| self.service(name));
+        let of_roles =
+            with_roles.flat_map(|service| service.instances()).flat_map(|instance| &*instance.checks);
+        let found = counted.chain(of_roles).filter(|check| check.status == *status);
+        found.map(|check| fold_key(&check.node)).collect()
+    }
+
     /// Panics unless the index has exactly the checks, nodes and services that do not pass.
     pub(crate) fn assert_failing_consistent(&self) {
         let fails = |check: &&Arc<Check>| check.status != Status::Passing;

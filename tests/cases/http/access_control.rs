@@ -286,6 +286,40 @@ async fn hidden_changes_do_not_end_a_wait() {
     secured.api.stop().await;
 }
 
+#[tokio::test]
+async fn filtered_lists_of_checks_wake_only_for_changes_of_readable_instances() {
+    let mut secured = Secured::start(DefaultPolicy::Deny).await;
+    let rules = r#"node "oak" { policy = "read" } service "web" { policy = "read" }"#;
+    secured.create_token("proxy", rules).await;
+    let root = format!("X-Consul-Token: {}\r\n", secured.secret("root"));
+    let proxy = format!("X-Consul-Token: {}\r\n", secured.secret("proxy"));
+    let api = &secured.api;
+    let register = async |node, name, port| {
+        let service = format!(r#"{{"Service":"{name}","Port":{port}}}"#);
+        let check = format!(r#"{{"CheckID":"{name}","ServiceID":"{name}","Status":"passing"}}"#);
+        let body = format!(r#"{{"Node":"{node}","Address":"10.0.0.1","Service":{service},"Check":{check}}}"#);
+        assert_eq!(ask(api.addr, "PUT", "/v1/catalog/register", &root, &body).await.text(), "true");
+    };
+    for (node, name) in [("oak", "web"), ("oak", "db"), ("elm", "web")] {
+        register(node, name, 80).await;
+    }
+    let cases =
+        [(81, "state/any", "oak", "db"), (82, "node/oak", "oak", "db"), (83, "checks/web", "elm", "web")];
+    for (port, route, node, hidden) in cases {
+        let path = format!("/v1/health/{route}");
+        let first = ask(api.addr, "GET", &path, &proxy, "").await;
+        let pending = wait_for_with(api, &path, index(&first), &proxy).await;
+        let woken = api.backend.woken();
+        register(node, hidden, port).await;
+        let waits_again = async || api.backend.woken() > woken && api.backend.waiting() > 0;
+        crate::support::until(&format!("{route} continues to wait"), waits_again).await;
+        assert!(!pending.is_finished(), "{route} reveals a hidden change");
+        register("oak", "web", port).await;
+        assert!(index(&response_of(pending).await) > index(&first), "{route} misses the new port");
+    }
+    secured.api.stop().await;
+}
+
 /// Spring Cloud Consul waits for one prefix after the other, so a wait for an empty one must not hide changes of others.
 #[tokio::test]
 async fn readable_keys_end_the_wait_for_an_empty_prefix() {

@@ -75,30 +75,39 @@ async fn all_catalog_reads_support_blocking_queries() {
 #[tokio::test]
 async fn lists_of_checks_wake_for_each_real_change_of_an_instance() {
     let api = Running::start(Settings::default()).await;
-    let register = async |(host, port, weight)| {
+    let register = async |status, (host, port, weight)| {
         let service =
             format!(r#"{{"Service":"web","Port":{port},"Weights":{{"Passing":{weight},"Warning":1}}}}"#);
-        let check = r#"{"CheckID":"c","ServiceID":"web","Status":"passing"}"#;
+        let check = format!(r#"{{"CheckID":"c","ServiceID":"web","Status":"{status}"}}"#);
         let body =
             format!(r#"{{"Node":"oak","Address":"10.0.0.{host}","Service":{service},"Check":{check}}}"#);
         assert_eq!(put(api.addr, "/v1/catalog/register", &body).await.text(), "true");
     };
     for route in ["state/any", "state/passing", "state/critical", "checks/web", "node/oak"] {
         let path = format!("/v1/health/{route}");
+        let status = if route == "state/critical" { "critical" } else { "passing" };
         for changed in [(2, 80, 1), (1, 81, 1), (1, 80, 2)] {
-            register((1, 80, 1)).await;
+            register(status, (1, 80, 1)).await;
             let before = index(&get(api.addr, &path).await);
             let pending = wait_for(&api, &path, before).await;
-            register((1, 80, 1)).await;
+            register(status, (1, 80, 1)).await;
             assert_eq!(
                 index(&get(api.addr, &path).await),
                 before,
                 "{route} counts the same data as a change"
             );
-            register(changed).await;
+            register(status, changed).await;
             assert!(index(&response_of(pending).await) > before, "{route} misses {changed:?}");
         }
     }
+    register("passing", (1, 80, 1)).await;
+    let path = "/v1/health/state/critical";
+    let pending = wait_for(&api, path, index(&get(api.addr, path).await)).await;
+    let woken = api.backend.woken();
+    register("passing", (2, 81, 1)).await;
+    assert_eq!(api.backend.woken(), woken, "a healthy node wakes the clients that watch for failures");
+    register("critical", (2, 81, 1)).await;
+    assert!(response_of(pending).await.text().contains("oak"));
     api.stop().await;
 }
 

@@ -1,6 +1,10 @@
 //! Reads of the catalog, including blocking queries.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+    time::Duration,
+};
 
 use hyper::{
     StatusCode,
@@ -85,6 +89,30 @@ impl Scope {
     /// Returns the scope of a read of config entries. All kinds have one index.
     pub(crate) fn config_entries(topics: Vec<Topic>) -> Scope {
         Scope::Records { tables: &[Table::ConfigEntries, Table::Intentions], topics }
+    }
+
+    /// Visits the indexes of the readable nodes and instances whose changes a list of checks signals without showing them.
+    fn visit_signalled(&self, view: &View, mut visit: impl FnMut(u64)) {
+        let mut visit_node = |entry: &Arc<NodeEntry>| {
+            visit(entry.node().modified);
+            view.instances_on(entry).for_each(|instance| visit(instance.service.modified));
+        };
+        match self {
+            Scope::State(_) => view.nodes().for_each(visit_node),
+            Scope::NodeChecks(name) => {
+                if let Some(entry) = view.unfiltered().node(name).filter(|entry| view.has_node(entry.node()))
+                {
+                    visit_node(entry);
+                }
+            }
+            Scope::ServiceChecks(name) => {
+                for instance in view.instances(Access::Direct, name) {
+                    visit(instance.node.modified);
+                    visit(instance.service.modified);
+                }
+            }
+            _ => {}
+        }
     }
 }
 
@@ -210,7 +238,7 @@ impl BlockingQuery {
             let reply = if self.only_waits { Reply::empty() } else { answer(&view) };
             let index = self.scope.index(view.unfiltered());
             if known.is_none()
-                || reply.digest() != known
+                || self.digest(&reply, &view.with_new_flag()) != known
                 || index <= self.options.index
                 || self.is_over(deadline)
             {
@@ -265,7 +293,15 @@ impl BlockingQuery {
         }
         let view = View::new(catalog, Some(authorization.clone()));
         let reply = answer(&view);
-        authorization.is_filtered().then(|| reply.digest())?
+        authorization.is_filtered().then(|| self.digest(&reply, &view))?
+    }
+
+    /// Returns a digest of all that the caller learns from a response. `None` if the response has none.
+    fn digest(&self, reply: &Reply, view: &View) -> Option<u64> {
+        let mut hasher = DefaultHasher::new();
+        reply.digest()?.hash(&mut hasher);
+        self.scope.visit_signalled(view, |index| index.hash(&mut hasher));
+        Some(hasher.finish())
     }
 
     /// Returns whether the query must respond now, even if nothing has changed.
@@ -356,9 +392,7 @@ impl Topics for Scope {
             Scope::NodeChecks(node) => vec![Topic::NodeChecks(node.clone()), Topic::Node(node.clone())],
             Scope::ServiceChecks(key) => vec![Topic::Service(key.clone())],
             Scope::State(state) if state == ANY => vec![Topic::Nodes, Topic::Services, Topic::Checks],
-            Scope::State(state) => {
-                vec![Topic::Nodes, Topic::Services, Topic::State(Status::from(state.as_str()))]
-            }
+            Scope::State(state) => topics_of_status(catalog, Status::from(state.as_str())),
             Scope::Overview => vec![Topic::Nodes, Topic::Services, Topic::Checks],
             Scope::Coordinates => vec![Topic::Coordinates],
             Scope::Coordinate(node) => vec![Topic::Coordinate(node.clone())],
@@ -375,6 +409,21 @@ impl Topics for Scope {
         }
     }
 }
+
+/// Returns the topics of the checks with a status, and those of their nodes and instances.
+fn topics_of_status(catalog: &Catalog, status: Status) -> Vec<Topic> {
+    // A change on a healthy node should not wake the many clients that watch for failures.
+    if status != Status::Passing {
+        let nodes = catalog.nodes_with_failing_checks(&status);
+        if nodes.len() <= WATCHED_NODES_MAX {
+            return nodes.into_iter().map(Topic::Node).chain([Topic::State(status)]).collect();
+        }
+    }
+    vec![Topic::Nodes, Topic::Services, Topic::State(status)]
+}
+
+/// Maximum number of single nodes to which a query subscribes. With more, a change of any node wakes it.
+const WATCHED_NODES_MAX: usize = 64;
 
 /// Selects checks in any state.
 pub const ANY: &str = "any";
