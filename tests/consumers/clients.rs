@@ -11,7 +11,7 @@ use std::{
 
 use hickory_proto::rr::RecordType;
 
-use crate::support::{Agent, Folder, Process, examples, has, programs::Datacenter, wait_for};
+use crate::support::{Agent, Folder, Process, examples, has, programs::Datacenter, request, wait_for};
 
 /// Maximum run time of a client. Clients also have their own timeouts.
 const CLIENT_LIMIT: Duration = Duration::from_secs(180);
@@ -100,6 +100,41 @@ impl Watcher {
     fn wait_for(&self, line: &str) {
         wait_for(line, || (self.lines().last()? == line).then_some(()), || self.0.log());
     }
+}
+
+/// The program is a stand-in for Fabio. It sends the same two queries with the same library.
+#[test]
+fn proxy_with_the_go_client_keeps_its_routes_through_a_restart_and_follows_a_new_port() {
+    let Some(program) = installed("go", "client") else {
+        return;
+    };
+    let mut datacenter = Datacenter::start();
+    let token = datacenter.token("Traefik", "traefik");
+    let admin = datacenter.server.admin_flag().replace("-token", "token");
+    let server = (datacenter.server.address, 8500).into();
+    let register = |port: u16| {
+        let body = format!(r#"{{"Name":"web","Port":{port},"Check":{{"TTL":"1h","Status":"passing"}}}}"#);
+        let (status, text) = request(server, "PUT", &format!("/v1/agent/service/register?{admin}"), &body);
+        assert_eq!(status, 200, "{text}");
+    };
+    register(80);
+    datacenter.client.wait_for_name("web.service.consul.", &[&datacenter.server]);
+    let mut command = Command::new(program);
+    command.arg(datacenter.client.address.to_string());
+    command.env("LICTOR_CLIENT_TEST", "routes").env("CONSUL_HTTP_TOKEN", &token.secret);
+    let proxy = Watcher::start(command);
+    proxy.wait_for("routes [80]");
+    register(81);
+    proxy.wait_for("routes [81]");
+
+    let agent = datacenter.client.agent.as_mut().unwrap();
+    agent.signal("TERM");
+    agent.exit_code();
+    proxy.wait_for("no list of checks");
+    datacenter.client.restart();
+    register(82);
+    proxy.wait_for("routes [82]");
+    assert!(!proxy.lines().contains(&"routes []".into()), "{:?}", proxy.lines());
 }
 
 /// In `examples/clients`, programs in three languages register instances of one service, and find all of them.

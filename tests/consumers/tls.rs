@@ -492,6 +492,21 @@ async fn requests_of_one_http2_connection_count_as_connections() {
     until("the rejection of a connection and of a request", are_rejected).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_agent_fails_only_the_wait_for_checks_by_state_over_http2() {
+    let certificates = Certificates::create(&["-server", "-client"]);
+    let agent = Agent::start(&["-dev", "-hcl", &certificates.hcl("")]);
+    let mut sender = http2(certificates.connect(&agent, "h2").await).await;
+    let waiting = || tokio::task::block_in_place(|| agent.metric("lictor_watch_waiting"));
+    let before = waiting();
+    let checks = tokio::spawn(send(&mut sender, &agent, "/v1/health/state/any?index=9999"));
+    let nodes = tokio::spawn(send(&mut sender, &agent, "/v1/catalog/nodes?index=9999"));
+    until("both queries wait", async || waiting() >= before + 2.0).await;
+    agent.signal("TERM");
+    assert_eq!(checks.await.unwrap().0, StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(nodes.await.unwrap().0, StatusCode::OK);
+}
+
 #[tokio::test]
 async fn unfinished_handshakes_do_not_delay_other_clients() {
     require!("curl");

@@ -25,6 +25,8 @@ func main() {
 		accessControl()
 	} else if os.Getenv("LICTOR_CLIENT_TEST") == "authority" {
 		authority(os.Args[2])
+	} else if os.Getenv("LICTOR_CLIENT_TEST") == "routes" {
+		routes()
 	} else if os.Getenv("LICTOR_CLIENT_TEST") == "mesh" {
 		intentions()
 		certificates()

@@ -210,7 +210,9 @@ impl Connection {
         request: Request<SharedBody>,
         beyond: Option<LimitReached>,
     ) -> impl Future<Output = Response<ResponseBody>> + Send + use<> {
-        if let Some(reached) = beyond.filter(|_| is_blocking(request.uri())) {
+        if let Some(reached) = beyond
+            && is_blocking(request.uri())
+        {
             self.capacity.count_refusal(reached);
             return Either::Left(std::future::ready(rejection_response(reached)).boxed());
         }
