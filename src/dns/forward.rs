@@ -381,6 +381,9 @@ impl ForwardHandler {
             return Ok(known.clone());
         }
         let mut decoded: Settings = msgpack::decode(encoded)?;
+        // In another datacenter, the sender would take a host name for one of its own catalog.
+        decoded.sender_has_fallback = !decoded.fallback.is_empty() && decoded.datacenter == own_datacenter;
+        decoded.fallback.clear();
         if decoded.datacenter != own_datacenter {
             decoded.is_client_elsewhere = true;
             // This server may know another node with the same name.

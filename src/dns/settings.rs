@@ -91,8 +91,10 @@ pub struct Settings {
     pub failover: Vec<String>,
     /// DNS servers, usually those of Consul, that resolve names in the catalog's domain which the catalog does not
     /// have. Servers never use the fallback of another agent.
-    #[serde(skip)]
     pub fallback: Vec<Recursor>,
+    /// Whether the agent that has forwarded the query has a fallback. A server sets this, and clears `fallback`.
+    #[serde(skip)]
+    pub sender_has_fallback: bool,
     /// Whether responses have the WAN addresses of nodes and services in other datacenters.
     pub wan_addresses: bool,
     /// Whether the client is in another datacenter. A server sets this for a query from there.
@@ -145,6 +147,11 @@ impl Default for Soa {
 }
 
 impl Settings {
+    /// Returns whether a fallback will be asked for the host names that the catalog lacks.
+    pub(crate) fn has_fallback_for_hosts(&self) -> bool {
+        self.sender_has_fallback || !self.fallback.is_empty()
+    }
+
     /// Returns which addresses responses have. `is_elsewhere`: the catalog is that of another datacenter.
     #[inline]
     pub fn address_kind(&self, is_elsewhere: bool) -> AddressKind {
@@ -191,6 +198,7 @@ impl Default for Settings {
             reverse: Vec::new(),
             failover: Vec::new(),
             fallback: Vec::new(),
+            sender_has_fallback: false,
             wan_addresses: false,
             is_client_elsewhere: false,
             joins_families: false,
@@ -354,6 +362,11 @@ impl Default for Recursion {
 impl Recursion {
     pub fn is_on(&self) -> bool {
         !self.recursors.is_empty() || !self.forward.is_empty()
+    }
+
+    /// Returns the general recursors, and those of all forwarded domains.
+    pub(crate) fn all_recursors(&self) -> impl Iterator<Item = &Recursor> {
+        self.recursors.iter().chain(self.forward.recursors())
     }
 
     /// Returns whether clients may ask for an outside name in wire form.

@@ -82,7 +82,7 @@ struct Case {
     /// Catalogs of the other datacenters by their names.
     others: BTreeMap<String, Catalog>,
     settings: Settings,
-    /// Names and scripts of the recursors, which are started for the case.
+    /// Names and scripts of the recursors, which are started for the case. The name `stub` is the resolver of the host.
     recursors: Vec<(String, Script)>,
     /// Names and scripts of the fallback's servers.
     fallback: Vec<(String, Script)>,
@@ -117,6 +117,9 @@ async fn all_cases_get_the_expected_responses() {
             let (recursors, fallback) = (start(&case.recursors).await, start(&case.fallback).await);
             let addrs = |servers: &[Upstream]| servers.iter().map(|server| server.addr.into()).collect();
             case.settings.recursion.recursors = addrs(&recursors);
+            if case.recursors.first().is_some_and(|(name, _)| name == "stub") {
+                case.settings.recursion.recursors[0].protocol = lictor_dns::RecursorProtocol::HostStub;
+            }
             case.settings.fallback = addrs(&fallback);
             let forward = start(&case.forward).await;
             let domains = case.forward.iter().zip(&forward);

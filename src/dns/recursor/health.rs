@@ -11,6 +11,8 @@ use std::{
 use crate::settings::{Recursor, Strategy};
 use lictor_io::backoff::Backoff;
 
+/// The health of the recursors that were queried, including the name servers of delegations.
+#[derive(Default)]
 pub struct Health {
     recursors: HashMap<Recursor, RecursorHealth, ahash::RandomState>,
 }
@@ -54,12 +56,6 @@ const DOWN_FOR: Duration = Duration::from_secs(120);
 const REFRESH_PAUSE: Duration = Duration::from_secs(1);
 
 impl Health {
-    pub fn new<'a>(recursors: impl IntoIterator<Item = &'a Recursor>) -> Self {
-        Health {
-            recursors: recursors.into_iter().map(|it| (it.clone(), RecursorHealth::default())).collect(),
-        }
-    }
-
     /// Returns how to query the recursors for a name.
     pub fn plan(
         &mut self,
@@ -117,7 +113,7 @@ impl Health {
 
     /// Records a response. Returns a change if the recursor had failed before.
     pub fn record_response(&mut self, recursor: &Recursor) -> Option<HealthChange> {
-        let health = self.recursors.get_mut(recursor)?;
+        let health = self.recursors.entry(recursor.clone()).or_default();
         let was_failing = health.is_failing();
         *health = RecursorHealth { has_responded: true, ..RecursorHealth::default() };
         was_failing.then_some(HealthChange::Recovered)
@@ -125,7 +121,7 @@ impl Health {
 
     /// Records a query without response. Returns a change if the recursor counts as failed from now on.
     pub fn record_failure(&mut self, recursor: &Recursor, now: Instant) -> Option<HealthChange> {
-        let health = self.recursors.get_mut(recursor)?;
+        let health = self.recursors.entry(recursor.clone()).or_default();
         let was_failing = health.is_failing();
         health.failures = health.failures.saturating_add(1);
         health.last_failure = Some(now);
@@ -158,7 +154,7 @@ mod tests {
 
     #[test]
     fn failing_recursor_is_last_and_probed_until_it_responds() {
-        let (mut health, mut random) = (Health::new(&[addr(1), addr(2)]), fastrand::Rng::with_seed(1));
+        let (mut health, mut random) = (Health::default(), fastrand::Rng::with_seed(1));
         #[expect(clippy::disallowed_methods, reason = "the test needs any point in time")]
         let start = Instant::now();
         let mut turn =
@@ -183,7 +179,7 @@ mod tests {
 
     #[test]
     fn recursors_are_queried_in_order_if_all_fail() {
-        let (mut health, mut random) = (Health::new(&[addr(1), addr(2)]), fastrand::Rng::with_seed(1));
+        let (mut health, mut random) = (Health::default(), fastrand::Rng::with_seed(1));
         #[expect(clippy::disallowed_methods, reason = "the test needs any point in time")]
         let start = Instant::now();
         for last in [1, 1, 1, 2, 2, 2] {
@@ -196,7 +192,7 @@ mod tests {
     #[test]
     fn recursors_are_down_for_a_while_after_all_have_failed() {
         let both = [addr(1), addr(2)];
-        let mut health = Health::new(&both);
+        let mut health = Health::default();
         #[expect(clippy::disallowed_methods, reason = "the test needs any point in time")]
         let start = Instant::now();
         for last in [1, 1, 2, 2] {
@@ -212,7 +208,7 @@ mod tests {
 
     #[test]
     fn random_strategy_distributes_queries() {
-        let (mut health, mut random) = (Health::new(&[addr(1), addr(2)]), fastrand::Rng::with_seed(1));
+        let (mut health, mut random) = (Health::default(), fastrand::Rng::with_seed(1));
         #[expect(clippy::disallowed_methods, reason = "the test needs any point in time")]
         let now = Instant::now();
         let firsts: Vec<_> = (0..200)

@@ -54,7 +54,13 @@ use transport::QueryError;
 
 use super::settings::{DomainRecursors, Protocol, Recursion, Recursor};
 use crate::{protocol::message::kind, stats::Counters, zones::Place};
-use lictor_io::{clock::now, mutex::lock, net::tls::Tls, random, task::SpawnBoxed};
+use lictor_io::{
+    clock::now,
+    mutex::lock,
+    net::{DNS_PORT, tls::Tls},
+    random,
+    task::SpawnBoxed,
+};
 
 pub use aliases::{Aliases, encode_query};
 pub use cache::{Failure, LookupResult};
@@ -116,7 +122,8 @@ pub struct CacheStatus {
     pub misses: u64,
 }
 
-const DNS_PORT: u16 = 53;
+/// Maximum number of addresses that are used of one delegation. Further ones are ignored.
+const DELEGATED_SERVERS_MAX: usize = 32;
 /// Maximum number of open sockets. Further recursors count as failed.
 const SOCKETS_MAX: usize = 768;
 /// The next recursor is queried after the timeout divided by this number.
@@ -140,7 +147,7 @@ impl Recursors {
             recursors: Vec::new(),
             forward: DomainRecursors::default(),
             cache: Cache::default(),
-            health: Health::new(&[]),
+            health: Health::default(),
             inherited: HashMap::default(),
             in_flight: HashMap::default(),
             random: fastrand::Rng::new(),
@@ -209,9 +216,10 @@ impl Recursors {
         (all, CacheStatus { entries: state.cache.entries(), bytes: state.cache.bytes(), hits, misses })
     }
 
-    /// Returns the recursors that count as failed, and asks each whether it is back. They may get no other query.
+    /// Returns the configured recursors that count as failed, and asks each whether it is back. They may get no other query.
     pub fn probe_failed(&self, settings: &Recursion) -> Vec<Recursor> {
         let mut failed = self.shared.state_for(settings).health.failing();
+        failed.retain(|failed| settings.all_recursors().any(|recursor| recursor == failed));
         failed.sort_by_key(|recursor| recursor.addr);
         for recursor in &failed {
             self.shared.clone().probe(recursor.clone(), Question::for_probe().into(), settings.timeout);
@@ -250,9 +258,9 @@ impl Shared {
     fn state_for(&self, settings: &Recursion) -> MutexGuard<'_, State> {
         let mut state = lock(&self.state);
         if !state.is_for(settings) {
-            let all: Vec<&Recursor> = settings.recursors.iter().chain(settings.forward.recursors()).collect();
+            let all: Vec<&Recursor> = settings.all_recursors().collect();
             state.recursors = settings.recursors.clone();
-            state.health = Health::new(all.iter().copied());
+            state.health = Health::default();
             state.cache = Cache::default();
             state.inherited.clear();
             state.in_flight.clear();
@@ -480,7 +488,8 @@ fn particular_servers<'a>(name: &[u8], place: Place, settings: &'a Recursion) ->
     match (settings.forward.find(name), place) {
         (Some((_, recursors)), _) => Some(Cow::Borrowed(recursors)),
         (None, Place::Delegated(addresses)) if !addresses.is_empty() => {
-            Some(addresses.into_iter().map(|ip| SocketAddr::new(ip, DNS_PORT).into()).collect())
+            let used = addresses.into_iter().take(DELEGATED_SERVERS_MAX);
+            Some(used.map(|ip| SocketAddr::new(ip, DNS_PORT).into()).collect())
         }
         _ => None,
     }

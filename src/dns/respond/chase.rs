@@ -78,7 +78,7 @@ impl AnswerContext<'_> {
     /// Returns whether the fallback may have a name for which this is the own response.
     fn may_be_in_fallback(&self, host: &[u8], own: &Answer) -> bool {
         own.rcode == Some(Rcode::NxDomain)
-            && !self.settings.fallback.is_empty()
+            && self.settings.has_fallback_for_hosts()
             && self.zones.split(&Name::new(&[host, &[0]].concat())).is_some()
     }
 

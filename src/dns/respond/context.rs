@@ -245,7 +245,8 @@ impl AnswerContext<'_> {
         let mut answer = self.records_or_no_data(items);
         for srv in 0..answer.items.len() {
             if let Data::Srv { target: Owner::Elsewhere(name), .. } = &answer.items[srv].record.data {
-                let (name, owner) = (name.clone(), Owner::Elsewhere(name.clone()));
+                let name = name.clone();
+                let owner = Owner::Elsewhere(name.clone());
                 answer.add_host(UnresolvedHost { name, owner, srv: Some(srv), ttl_secs });
             }
         }

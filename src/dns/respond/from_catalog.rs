@@ -284,7 +284,7 @@ impl<'a> CatalogLookup<'a> {
         }
         let for_subnet = matches!(self.lookup, Lookup::Query(_)) && answer.rcode.is_none();
         if !answer.unresolved.is_empty()
-            && (limits.recursion == RecursionPolicy::Allowed || !self.view.settings.fallback.is_empty())
+            && (limits.recursion == RecursionPolicy::Allowed || self.view.settings.has_fallback_for_hosts())
         {
             return Some(WaitsFor::Hosts { answer, zone_at, answers_max, for_subnet });
         }

@@ -37,6 +37,24 @@ pub struct ZoneQuery<'a> {
 pub const TOO_MANY_ALIASES: Ede =
     Ede { code: 0, text: "the CNAME records are a loop, or there are too many" };
 
+/// What a response needs after the records of the zone files.
+enum Step {
+    Finish,
+    /// The records that the catalog has for `name`, which is at the position `at` of the message.
+    AddTarget {
+        found: Answer,
+        name: Vec<u8>,
+        at: usize,
+    },
+    /// The response to a new query for `name`. It replaces the referral that begins at `referral_at`.
+    Resolve {
+        name: Vec<u8>,
+        referral_at: Option<usize>,
+    },
+    WaitForCatalog,
+    Fail(Ede),
+}
+
 impl ZoneQuery<'_> {
     /// Writes the response to `out`, or returns what it has to wait for. `zone` is `None` if its file has
     /// errors.
@@ -66,43 +84,24 @@ impl ZoneQuery<'_> {
             response.rcode = Rcode::NoError;
         }
 
-        // Continue where the zone files end.
-        let may_recurse = query.rd && limits.allows_recursion();
         let mut ede = None;
-        match mem::replace(&mut response.end, End::Inside) {
-            End::Delegated { name, referral_at } if may_recurse && self.has_servers(&name) => {
-                out.truncate(referral_at);
+        match self.next_step(mem::replace(&mut response.end, End::Inside), random) {
+            Step::Finish => {}
+            Step::AddTarget { mut found, name, at } => {
+                found.resolve(vec![]);
+                add_target_records(&found, &name, at, options, &mut response, out);
+                ede = found.ede.filter(|ede| *ede == TOO_FEW && out.len() + ede.bytes() <= options.bytes_max);
+            }
+            Step::Resolve { name, referral_at } => {
+                out.truncate(referral_at.unwrap_or(out.len()));
                 return Some(wait_for_target(name, response.counts[0], out));
             }
-            end @ (End::InvalidZone | End::Loop) if may_recurse => {
-                let ede = if matches!(end, End::Loop) { TOO_MANY_ALIASES } else { INVALID_ZONE };
+            Step::WaitForCatalog => return Some(WaitsFor::CompleteCatalog { has_alternative: false }),
+            Step::Fail(ede) => {
                 out.clear();
                 put_refusal(out, query, limits, Rcode::ServFail, 0, Some(ede));
                 return None;
             }
-            End::Outside { name, .. } if query.rd && self.is_unreachable(&name) => {
-                out.clear();
-                put_refusal(out, query, limits, Rcode::ServFail, 0, Some(NOT_READY));
-                return None;
-            }
-            End::Outside { name, at } => {
-                let found = self.context.as_ref().and_then(|context| cname_target(context, &name, random));
-                let is_missing = found.as_ref().is_some_and(|found| found.rcode == Some(Rcode::NxDomain));
-                if is_missing && view.state == CatalogState::Incomplete {
-                    return Some(WaitsFor::CompleteCatalog { has_alternative: false });
-                }
-                if query.rd && self.must_ask_others(&name, found.as_ref()) {
-                    return Some(wait_for_target(name, response.counts[0], out));
-                }
-                if let Some(mut found) = found {
-                    found.resolve(vec![]);
-                    add_target_records(&found, &name, at, options, &mut response, out);
-                    ede = found
-                        .ede
-                        .filter(|ede| *ede == TOO_FEW && out.len() + ede.bytes() <= options.bytes_max);
-                }
-            }
-            _ => {}
         }
 
         out[2] |= if response.authoritative { AA } else { 0 } | if response.is_truncated { TC } else { 0 };
@@ -116,6 +115,32 @@ impl ZoneQuery<'_> {
             wire::put_count(out, section + 1, count);
         }
         None
+    }
+
+    /// Decides how a response continues where the zone files end.
+    fn next_step(&self, end: End, random: &mut fastrand::Rng) -> Step {
+        let ZoneQuery { view, query, limits, .. } = self;
+        let may_recurse = query.rd && limits.allows_recursion();
+        match end {
+            End::Delegated { name, referral_at } if may_recurse && self.has_servers(&name) => {
+                Step::Resolve { name, referral_at: Some(referral_at) }
+            }
+            End::Loop if may_recurse => Step::Fail(TOO_MANY_ALIASES),
+            End::InvalidZone if may_recurse => Step::Fail(INVALID_ZONE),
+            End::Inside | End::Delegated { .. } | End::Loop | End::InvalidZone => Step::Finish,
+            End::Outside { name, .. } if query.rd && self.is_unreachable(&name) => Step::Fail(NOT_READY),
+            End::Outside { name, at } => {
+                let found = self.context.as_ref().and_then(|context| cname_target(context, &name, random));
+                let is_missing = found.as_ref().is_some_and(|found| found.rcode == Some(Rcode::NxDomain));
+                if is_missing && view.state == CatalogState::Incomplete {
+                    Step::WaitForCatalog
+                } else if query.rd && self.must_ask_others(&name, found.as_ref()) {
+                    Step::Resolve { name, referral_at: None }
+                } else {
+                    found.map_or(Step::Finish, |found| Step::AddTarget { found, name, at })
+                }
+            }
+        }
     }
 
     /// Returns whether this agent knows servers to ask for a delegated name.
@@ -165,8 +190,12 @@ fn wait_for_target(name: Vec<u8>, aliases: u16, out: &mut Vec<u8>) -> WaitsFor {
 /// Returns the response for the target of a CNAME, with all names written in full. `None` if the catalog of this agent
 /// cannot answer it.
 fn cname_target(context: &AnswerContext, host: &[u8], random: &mut fastrand::Rng) -> Option<Answer> {
-    let (name, own) = (Name::new(host), without_root(host));
-    let depth = context.zones.split(&name).filter(|_| !context.is_without_catalog)?;
+    if context.is_without_catalog {
+        return None;
+    }
+    let name = Name::new(host);
+    let depth = context.zones.split(&name)?;
+    let own = without_root(host);
     let mut found = context.look_up_own(&own, context.qtype, INSTANCES_MAX, random)?;
     context.resolve_own_hosts(&mut found, random);
     found.texts.clear();

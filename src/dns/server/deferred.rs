@@ -234,6 +234,13 @@ impl Shared {
     fn acquire(&self, waits_for: &WaitsFor, client: &Client, settings: &Settings) -> Result<Permit, Ede> {
         let recursions_max = settings.recursion.in_flight_max;
         let (limiter, limits, too_many) = match waits_for {
+            // Names of the catalog need no recursor, so a silent fallback must not use up the permits for recursors.
+            WaitsFor::Target { name, .. } if self.recursors.is_own(name) => {
+                (&self.forward_limiter, FORWARDED_MAX, TOO_MANY_FORWARDED)
+            }
+            WaitsFor::Hosts { answer, .. } if self.has_only_own_hosts(answer) => {
+                (&self.fallback_limiter, recursions_max, TOO_MANY_FOR_FALLBACK)
+            }
             WaitsFor::Recursors
             | WaitsFor::Target { .. }
             | WaitsFor::Hosts { .. }
@@ -259,9 +266,10 @@ impl Shared {
         self: Arc<Self>,
         deferred: DeferredQuery,
         token: Option<Secret>,
-        mut permit: Permit,
+        permit: Permit,
         hops: u8,
     ) -> Vec<u8> {
+        let mut permit = Some(permit);
         let mut settings = self.published.settings.load_full();
         let DeferredQuery {
             client, packet, mut waits_for, kind, transport, joins_families, is_of_host, ..
@@ -303,6 +311,8 @@ impl Shared {
                 }
                 WaitsFor::Recursors => Err(self.recurse(&client, &query, &settings, hops).await),
                 WaitsFor::Target { head, name } => {
+                    // The query for the target gets its own permit.
+                    permit = None;
                     Err(self.follow_zone((&head, &name), (&client, &query), &settings, hops).await)
                 }
                 WaitsFor::FormerName { otherwise } => {
@@ -335,7 +345,7 @@ impl Shared {
             // The fallback may take seconds. Queries for servers must not wait for it.
             if matches!(waits_for, WaitsFor::Fallback { .. }) {
                 match self.acquire(&waits_for, &client, &settings) {
-                    Ok(next) => permit = next,
+                    Ok(next) => permit = Some(next),
                     Err(too_many) => break servfail(&client, &packet, &settings, too_many),
                 }
             }

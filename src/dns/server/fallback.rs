@@ -98,6 +98,7 @@ mod tests {
     use super::{super::DeferredQueries, *};
     use crate::{
         forward::{ForwardError, ForwardedQuery, ForwardedResponse, Forwarder},
+        protocol::{Answer, Owner, UnresolvedHost},
         respond::{Client, DeferredQuery, Forwarding, Published, Transport},
         settings::Recursor,
         stats::{QueryKind, QueryTransport},
@@ -164,6 +165,23 @@ mod tests {
         assert!(waits(&queries, fallback(), &done));
         assert!(!waits(&queries, fallback(), &done), "the number of waiting queries must be limited");
         assert!(waits(&queries, WaitsFor::Recursors, &done));
+    }
+
+    #[tokio::test]
+    async fn aliases_and_hosts_in_the_catalog_take_no_capacity_from_recursion() {
+        let name = b"\x03old\x07service\x06consul";
+        let host = UnresolvedHost { name: name.into(), owner: Owner::Question, srv: None, ttl_secs: 0 };
+        let answer = Answer { unresolved: vec![host], ..Answer::default() };
+        for waits_for in [
+            WaitsFor::Target { head: Vec::new(), name: [&name[..], &[0]].concat() },
+            WaitsFor::Hosts { answer, zone_at: 0, answers_max: 1, for_subnet: false },
+        ] {
+            let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+            let (queries, _) = queries(&silent);
+            let (done, _responses) = mpsc::unbounded_channel();
+            assert!(waits(&queries, waits_for, &done));
+            assert!(waits(&queries, WaitsFor::Recursors, &done));
+        }
     }
 
     #[tokio::test]

@@ -43,7 +43,7 @@ const OTHER_TYPE_LIMIT: Duration = Duration::from_millis(500);
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 const HOSTS_PATH: &str = "/etc/hosts";
 const RESOLV_CONF_PATH: &str = "/etc/resolv.conf";
-const DNS_PORT: u16 = 53;
+pub const DNS_PORT: u16 = 53;
 /// Maximum number of DNS servers that are used, as in the C library.
 const SERVERS_MAX: usize = 3;
 /// Maximum size of `/etc/hosts`. With a larger file, lookups fail.

@@ -30,7 +30,7 @@ pub use descriptors::{AcceptErrors, descriptors_max, has_free_descriptor};
 pub use listen::{Accept, BoundListener, Listener, bind, bind_even_if_absent, serve};
 #[cfg(any(test, debug_assertions))]
 pub use lookup::fuzz;
-pub use lookup::{connect_to_host, hosts_lines, lookup, lookup_blocking, name_servers};
+pub use lookup::{DNS_PORT, connect_to_host, hosts_lines, lookup, lookup_blocking, name_servers};
 pub use own_address::{
     DUMMY_ADDRESS, InterfaceKind, OwnAddress, has_address, is_link_local, is_private, own_addresses,
     source_for,

@@ -5,10 +5,17 @@ use serde_json::json;
 
 use crate::{
     site::{Site, sleep},
-    support::{ask_tcp, system::Instant},
+    support::{
+        ask_tcp, fresh_address,
+        system::{Instant, UdpSocket},
+    },
 };
 
-scenarios![addresses_in_the_file_come_before_the_recursors, delegation_in_a_circle_ends];
+scenarios![
+    addresses_in_the_file_come_before_the_recursors,
+    silent_name_server_is_asked_last,
+    delegation_in_a_circle_ends
+];
 
 /// Lets an agent serve these records of a zone, also on port 53.
 fn name_server(mut site: Site, zone: &str, records: &str, recursors: &[&Site]) -> Site {
@@ -33,6 +40,24 @@ fn addresses_in_the_file_come_before_the_recursors() {
         assert_eq!(oak.resolve(name)[0], "10.5.0.1", "{name}");
     }
     assert_eq!(oak.resolve("other.example"), ["203.0.113.1"]);
+}
+
+fn silent_name_server_is_asked_last() {
+    let public = name_server(Site::joined("public", &[]), "example", "* A 203.0.113.1\n", &[]);
+    let inner = name_server(Site::joined("inner", &[]), "ad.corp.example", "* A 10.5.0.1\n", &[]);
+    let silent = UdpSocket::bind((fresh_address(), 53)).unwrap();
+    let first = silent.local_addr().unwrap().ip();
+    let records = format!("ad NS a.ad\nad NS b.ad\na.ad A {first}\nb.ad A {}\n", inner.address);
+    let oak = name_server(Site::joined("oak", &[]), "corp.example", &records, &[&public]);
+    sleep(5);
+    let waits = |number: u8| {
+        let start = Instant::now();
+        assert_eq!(oak.resolve(&format!("pc{number}.ad.corp.example")), ["10.5.0.1"]);
+        start.elapsed().as_millis() >= 250
+    };
+    assert_eq!([1, 2, 3, 4, 5].map(waits), [true, true, true, false, false]);
+    sleep(300);
+    assert!(oak.run(&["status"]).is_success(), "the server of a subzone is no recursor of this agent");
 }
 
 fn delegation_in_a_circle_ends() {

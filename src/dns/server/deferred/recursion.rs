@@ -182,6 +182,11 @@ impl Shared {
         Ok(self.clone().respond(deferred, None, permit, hops).boxed())
     }
 
+    /// Returns whether all unresolved hosts of a response have names of this agent, which only the fallback can know.
+    pub(super) fn has_only_own_hosts(&self, answer: &Answer) -> bool {
+        answer.unresolved.iter().all(|host| self.recursors.is_own(&[&host.name[..], &[0]].concat()))
+    }
+
     /// Asks recursors for the unresolved hosts of a response, all at the same time. A host that takes long
     /// does not delay a response that already has other records than CNAMEs.
     pub(super) async fn host_records(
