@@ -45,8 +45,8 @@ fn addresses_in_the_file_come_before_the_recursors() {
 fn silent_name_server_is_asked_last() {
     let public = name_server(Site::joined("public", &[]), "example", "* A 203.0.113.1\n", &[]);
     let inner = name_server(Site::joined("inner", &[]), "ad.corp.example", "* A 10.5.0.1\n", &[]);
-    let silent = UdpSocket::bind((fresh_address(), 53)).unwrap();
-    let first = silent.local_addr().unwrap().ip();
+    let first = fresh_address();
+    let _silent = UdpSocket::bind((first, 53)).unwrap();
     let records = format!("ad NS a.ad\nad NS b.ad\na.ad A {first}\nb.ad A {}\n", inner.address);
     let oak = name_server(Site::joined("oak", &[]), "corp.example", &records, &[&public]);
     sleep(5);
