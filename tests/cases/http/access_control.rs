@@ -287,7 +287,7 @@ async fn hidden_changes_do_not_end_a_wait() {
 }
 
 #[tokio::test]
-async fn filtered_lists_of_checks_wake_only_for_changes_of_readable_instances() {
+async fn filtered_lists_wake_only_for_changes_of_readable_instances() {
     let mut secured = Secured::start(DefaultPolicy::Deny).await;
     let rules = r#"node "oak" { policy = "read" } service "web" { policy = "read" }"#;
     secured.create_token("proxy", rules).await;
@@ -300,13 +300,16 @@ async fn filtered_lists_of_checks_wake_only_for_changes_of_readable_instances() 
         let body = format!(r#"{{"Node":"{node}","Address":"10.0.0.1","Service":{service},"Check":{check}}}"#);
         assert_eq!(ask(api.addr, "PUT", "/v1/catalog/register", &root, &body).await.text(), "true");
     };
-    for (node, name) in [("oak", "web"), ("oak", "db"), ("elm", "web")] {
-        register(node, name, 80).await;
-    }
-    let cases =
-        [(81, "state/any", "oak", "db"), (82, "node/oak", "oak", "db"), (83, "checks/web", "elm", "web")];
+    register("oak", "web", 80).await;
+    // Nothing is hidden before the first case.
+    let cases = [
+        (81, "health/node/oak", "oak", "db"),
+        (82, "health/state/any", "oak", "db"),
+        (83, "health/checks/web", "elm", "web"),
+        (84, "catalog/services", "elm", "web"),
+    ];
     for (port, route, node, hidden) in cases {
-        let path = format!("/v1/health/{route}");
+        let path = format!("/v1/{route}");
         let first = ask(api.addr, "GET", &path, &proxy, "").await;
         let pending = wait_for_with(api, &path, index(&first), &proxy).await;
         let woken = api.backend.woken();

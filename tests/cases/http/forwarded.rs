@@ -1,7 +1,7 @@
 //! Tests of requests that client agents forward to servers.
 
 use lictor_api::http::{Mode, Rates};
-use lictor_rpc::{Handler, HttpRequest};
+use lictor_rpc::{Failure, Handler, HttpRequest};
 use tokio_stream::StreamExt;
 
 use super::{servers::RpcServer, *};
@@ -131,4 +131,22 @@ async fn forwarded_blocking_queries_return_when_the_agent_stops() {
     let answer = timeout(DEADLINE, pending).await.unwrap().unwrap();
     assert_eq!((answer.status, answer.text()), (200, "x"), "{answer:?}");
     client.stop().await;
+}
+
+#[tokio::test]
+async fn stopping_server_leaves_only_a_wait_for_checks_by_state_to_another_server() {
+    let backend = Backend::start().await;
+    let stop = CancellationToken::new();
+    let api = backend.api(Arc::new(ArcSwap::from_pointee(Settings::default())), stop.clone());
+    let handler = Server::bind(&[], Vec::new()).unwrap().forward_handler(api);
+    stop.cancel();
+    for (uri, expected) in [
+        ("/v1/health/state/any?index=99", Err(Failure::NoLeader)),
+        ("/v1/health/state/any", Ok(200)),
+        ("/v1/catalog/nodes?index=99", Ok(200)),
+    ] {
+        let request = HttpRequest { method: "GET".into(), uri: uri.into(), ..HttpRequest::default() };
+        let result = handler.answer(None, request, Box::pin(tokio_stream::empty())).await;
+        assert_eq!(result.map(|(response, _)| response.status), expected, "{uri}");
+    }
 }

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use super::forward::{self, into_parts};
 use crate::http::{
     counters::Counters,
-    request::{Api, Query},
+    request::{Api, Query, blocking_query::is_signal},
     routing::{Origin, RateLimiter, Router},
     transport::RequestBody,
 };
@@ -33,7 +33,7 @@ impl ForwardHandler {
     /// `peer` is the address of that agent, for the audit log.
     ///
     /// # Errors
-    /// If the request is malformed.
+    /// If the request is malformed, or if this server stops while a query for checks by state waits.
     pub fn answer(
         &self,
         peer: Option<IpAddr>,
@@ -43,7 +43,12 @@ impl ForwardHandler {
         Box::pin(async move {
             let request =
                 forward::head(&forwarded).map_err(Failure::Other)?.map(|()| RequestBody::Forwarded(body));
+            let is_signal = is_signal(request.uri());
             let (head, body) = into_parts(self.0.answer(request, Origin::Agent(forwarded, peer)).await);
+            // The query continues to wait at another server, if there is one.
+            if is_signal && self.0.api().stop.is_cancelled() {
+                return Err(Failure::NoLeader);
+            }
             Ok((HttpResponse { leader: self.0.api().cluster.leader(), ..head }, body))
         })
     }

@@ -7,14 +7,14 @@ use std::{
 };
 
 use hyper::{
-    StatusCode,
+    StatusCode, Uri,
     header::{HeaderName, HeaderValue},
 };
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::{
-    Api, Call,
+    Api, Call, Query,
     call::Options,
     empty_prefix::{self, may_read},
 };
@@ -24,7 +24,10 @@ use crate::http::{
 };
 use lictor_catalog::{
     Access, Authorization, Blob, Catalog, Export, Health, Instance, Key, NodeEntry, Status, Table, Topic,
-    View, filter::Shape, fold,
+    View,
+    acl::{Operation, Resource},
+    filter::Shape,
+    fold,
 };
 use lictor_cluster::{
     Consistency,
@@ -91,7 +94,22 @@ impl Scope {
         Scope::Records { tables: &[Table::ConfigEntries, Table::Intentions], topics }
     }
 
-    /// Visits the indexes of the readable nodes and instances whose changes a list of checks signals without showing them.
+    /// Returns whether the caller may read everything in this scope, whatever the catalog contains.
+    fn is_readable_for(&self, caller: &Authorization) -> bool {
+        match self {
+            Scope::Nodes
+            | Scope::Services { .. }
+            | Scope::Service { .. }
+            | Scope::Node(_)
+            | Scope::NodeChecks(_)
+            | Scope::ServiceChecks(_)
+            | Scope::State(_) => caller.may_read_services(),
+            Scope::Entry(_) | Scope::Entries { .. } => caller.may_all(Resource::Key, Operation::Read),
+            _ => false,
+        }
+    }
+
+    /// Visits the indexes of the readable nodes and instances whose changes a list signals without showing them.
     fn visit_signalled(&self, view: &View, mut visit: impl FnMut(u64)) {
         let mut visit_node = |entry: &Arc<NodeEntry>| {
             visit(entry.node().modified);
@@ -104,6 +122,11 @@ impl Scope {
                 {
                     visit_node(entry);
                 }
+            }
+            Scope::Services { .. } => {
+                let instances = view.services().flat_map(|service| service.instances());
+                let readable = instances.filter(|instance| view.has_node(&instance.node));
+                readable.for_each(|instance| visit(instance.service.modified));
             }
             Scope::ServiceChecks(name) => {
                 for instance in view.instances(Access::Direct, name) {
@@ -210,12 +233,20 @@ struct BlockingQuery {
 /// Builds the response from one version of the catalog. All routes share the code that waits, so this is not generic.
 type Answer<'a> = &'a mut (dyn FnMut(&View) -> Reply + Send);
 
+/// The response that a client has already.
+#[derive(Clone, Copy)]
+struct Known {
+    digest: u64,
+    /// Whether it lacks something that the caller may not read.
+    is_filtered: bool,
+}
+
 /// Lowest index of the list of nodes at which Consul's Go test server takes an agent as ready.
 const READY_INDEX: u64 = 2;
 
 impl BlockingQuery {
     async fn respond(&mut self, answer: Answer<'_>) -> Outcome {
-        let known = self.known_digest(answer);
+        let known = self.known_response(answer);
         let mut deadline = None;
         let (view, reply) = loop {
             if deadline.is_none()
@@ -237,11 +268,8 @@ impl BlockingQuery {
             };
             let reply = if self.only_waits { Reply::empty() } else { answer(&view) };
             let index = self.scope.index(view.unfiltered());
-            if known.is_none()
-                || self.digest(&reply, &view.with_new_flag()) != known
-                || index <= self.options.index
-                || self.is_over(deadline)
-            {
+            let is_hidden = known.is_some_and(|known| self.is_change_hidden(known, &reply, &view));
+            if !is_hidden || index <= self.options.index || self.is_over(deadline) {
                 break (view, reply);
             }
             // Something has changed that the caller may not read, so the wait continues.
@@ -282,18 +310,25 @@ impl BlockingQuery {
         Some(Box::pin(empty_prefix::wait(&self.api.cluster, &mut self.rights, prefix, until, consistency)))
     }
 
-    /// Returns the digest of the response that the client has already, if it lacks something that the caller may not
-    /// read. Otherwise, each change must end the wait.
-    fn known_digest(&self, answer: Answer<'_>) -> Option<u64> {
-        let authorization =
-            self.rights.authorization.as_ref().filter(|_| self.options.index > 0)?.with_new_flag();
+    /// Returns the response that the client has already, if a change may be hidden from it. Otherwise, each change must
+    /// end the wait.
+    fn known_response(&self, answer: Answer<'_>) -> Option<Known> {
+        let caller = self.rights.authorization.as_ref()?;
         let catalog = self.catalog();
-        if self.scope.index(&catalog) > self.options.index {
+        let waits = self.options.index > 0 && self.scope.index(&catalog) <= self.options.index;
+        if !waits || self.only_waits || self.scope.is_readable_for(caller) {
             return None;
         }
-        let view = View::new(catalog, Some(authorization.clone()));
-        let reply = answer(&view);
-        authorization.is_filtered().then(|| self.digest(&reply, &view))?
+        let caller = caller.with_new_flag();
+        let view = View::new(catalog, Some(caller.clone()));
+        let digest = self.digest(&answer(&view), &view)?;
+        Some(Known { digest, is_filtered: caller.is_filtered() })
+    }
+
+    /// Returns whether the caller learns nothing new from a response, because it may not read what has changed.
+    fn is_change_hidden(&self, known: Known, reply: &Reply, view: &View) -> bool {
+        let is_filtered = known.is_filtered || view.authorization().is_some_and(Authorization::is_filtered);
+        is_filtered && self.digest(reply, &view.with_new_flag()) == Some(known.digest)
     }
 
     /// Returns a digest of all that the caller learns from a response. `None` if the response has none.
@@ -319,6 +354,16 @@ impl BlockingQuery {
         (index == 0 || self.scope.index(&catalog) > index)
             .then(|| View::new(catalog, self.rights.authorization.clone()))
     }
+}
+
+pub fn is_blocking(uri: &Uri) -> bool {
+    uri.query().and_then(Query::parse).is_some_and(|query| query.is_blocking())
+}
+
+/// Returns whether clients take the response as a signal to read other lists. A stopping agent must not give it, because
+/// Fabio drops all its routes if those reads then fail.
+pub fn is_signal(uri: &Uri) -> bool {
+    uri.path().starts_with("/v1/health/state/") && is_blocking(uri)
 }
 
 /// Returns a random duration up to a sixteenth of `wait`, so that clients which started together do not return

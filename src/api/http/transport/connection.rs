@@ -40,7 +40,7 @@ use super::{
 };
 use crate::http::{
     dns_query,
-    request::Query,
+    request::blocking_query::{is_blocking, is_signal},
     routing::{Origin, Router, access::ClientCertificate, foreign},
     settings::Limits,
 };
@@ -302,14 +302,4 @@ impl Tasks {
         let mut tasks = std::mem::take(&mut *lock(&self.0));
         tasks.shutdown().await;
     }
-}
-
-fn is_blocking(uri: &Uri) -> bool {
-    uri.query().and_then(Query::parse).is_some_and(|query| query.is_blocking())
-}
-
-/// Returns whether clients take the response as a signal to read other lists. A stopping agent must not give it, because
-/// Fabio drops all its routes if those reads then fail.
-fn is_signal(uri: &Uri) -> bool {
-    uri.path().starts_with("/v1/health/state/") && is_blocking(uri)
 }
