@@ -345,12 +345,12 @@ fn is_parent_of_tag(entry: &ServiceEntry, text: &str) -> bool {
     tags.any(|tag| fold(tag).ends_with(&end))
 }
 
-/// Returns the digits of a name that may be the start of a node's ID. As in Consul, the last character of a text with odd
-/// length is ignored, and the number of digits must be even.
+/// Returns the digits of a name that may be the start of a node's ID. As in Consul, the last of an odd number is ignored.
 fn id_digits(text: &str) -> Option<String> {
-    let digits = text.get(..text.len() & !1)?.replace('-', "");
-    let is_id = digits.len() >= ID_DIGITS_MIN
-        && digits.len().is_multiple_of(2)
-        && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-    is_id.then_some(digits)
+    let mut digits = text.replace('-', "");
+    if digits.len() < ID_DIGITS_MIN || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    digits.truncate(digits.len() & !1);
+    Some(digits)
 }
