@@ -322,6 +322,9 @@ fn source(outcome: &Outcome, query_kind: QueryKind, forwarding: Forwarding, find
     };
     match outcome {
         Outcome::Deferred(deferred) => match &deferred.waits_for {
+            WaitsFor::Recursors if query_kind == QueryKind::StaticZone => {
+                "the servers for a subzone that a zone file delegates".into()
+            }
             WaitsFor::Recursors => "the recursors of this agent".into(),
             WaitsFor::Target { .. } => "a zone file, and a further query for the target of its alias".into(),
             WaitsFor::Hosts { .. } => "the catalog, and recursors for the host names in it".into(),

@@ -186,8 +186,15 @@ impl Recursors {
     }
 
     /// Returns the result of a query if it need not wait for recursors. The caller counts it as a cache hit.
-    pub fn cached(&self, question: &Question, settings: &Recursion) -> Option<LookupResult> {
-        self.shared.cached(&mut self.shared.state_for(settings), &question.key(), question, settings)
+    /// `is_delegated`: a zone file delegates the name.
+    pub fn cached(
+        &self,
+        question: &Question,
+        is_delegated: bool,
+        settings: &Recursion,
+    ) -> Option<LookupResult> {
+        let key = if is_delegated { self.shared.key(question) } else { question.key() };
+        self.shared.cached(&mut self.shared.state_for(settings), &key, question, settings)
     }
 
     /// Removes the cached results for a name in wire form and for the names below it. Returns their number.
@@ -229,7 +236,7 @@ impl Recursors {
 
     /// Returns the result of a query. Equal queries at the same time are sent once.
     pub async fn ask(&self, question: Question, settings: &Recursion) -> LookupResult {
-        let key = question.key();
+        let key = self.shared.key(&question);
         let mut result = {
             let mut state = self.shared.state_for(settings);
             if let Some(cached) = self.shared.cached(&mut state, &key, &question, settings) {
@@ -252,6 +259,19 @@ impl Shared {
     fn servers_for<'a>(&self, name: &[u8], qtype: u16, settings: &'a Recursion) -> Cow<'a, [Recursor]> {
         particular_servers(name, (self.places)(name, qtype), settings)
             .unwrap_or(Cow::Borrowed(&settings.recursors))
+    }
+
+    /// Returns the cache key of a question. That of a delegated name also has its name servers, so that a change of the
+    /// zone file takes effect at once.
+    fn key(&self, question: &Question) -> Key {
+        let mut key = question.key().into_vec();
+        if let Place::Delegated(addresses) = (self.places)(&question.name, question.qtype) {
+            for address in addresses.iter().take(DELEGATED_SERVERS_MAX) {
+                key.extend_from_slice(address.to_string().as_bytes());
+                key.push(0);
+            }
+        }
+        key.into()
     }
 
     /// Returns the state for the configured recursors. It is reset if they have changed.

@@ -147,8 +147,10 @@ impl Response {
         let wants_ad = query.ad || query.edns.is_some_and(|edns| edns.dnssec_ok);
         let [own, other] = [self.bytes[2], self.bytes[3]];
         out[2] = QR | own & bits(age == Age::New, AA) | bits(is_cut, TC) | bits(query.rd, RD);
-        // A response from the cache has no AA. If it also lacked RA, glibc would take NODATA for a failure.
-        out[3] = recursor_flags(other, wants_ad) | bits(age != Age::New, RA) | bits(query.cd, CD);
+        // An authoritative server sets no RA, and without it, `nslookup` asks its next name server. A response from the cache
+        // has no AA. If it also lacked RA, glibc would take NODATA for a failure.
+        let is_available = limits.allows_recursion() || age != Age::New;
+        out[3] = recursor_flags(other, wants_ad) | bits(is_available, RA) | bits(query.cd, CD);
         out[QUESTION_AT..question_end].copy_from_slice(query.question);
         self.age(out, question_end, age);
         if let Some(opt) = &limits.opt {

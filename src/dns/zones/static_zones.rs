@@ -8,7 +8,7 @@ use super::{
     builtin,
     zone::{self, Found, Zone},
 };
-use crate::respond::Name;
+use crate::{protocol::message::kind, respond::Name};
 
 /// All static zones of an agent. A reload replaces the whole set.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +25,7 @@ pub type Served = Option<Arc<Zone>>;
 pub enum Place {
     /// This agent.
     Own,
-    /// The name servers of a delegation in a zone file. Contains those of their addresses that the file has.
+    /// The name servers of a delegation in a zone file. Contains those of their addresses that the zone files have.
     Delegated(Vec<IpAddr>),
     Outside,
 }
@@ -76,9 +76,18 @@ impl StaticZones {
         match self.find(name, qtype) {
             None => Place::Outside,
             Some(Some(zone)) if let Found::Delegated(servers, _) = zone.find(name, qtype) => {
-                Place::Delegated(zone.glue(servers))
+                let addresses = servers.data.iter().flat_map(|server| self.addresses_of(&server.wire));
+                Place::Delegated(addresses.collect())
             }
             Some(_) => Place::Own,
+        }
+    }
+
+    /// Returns the addresses that any zone file has for a name server.
+    fn addresses_of(&self, server: &[u8]) -> Vec<IpAddr> {
+        match self.find(&Name::new(server), kind::A) {
+            Some(Some(zone)) => zone.glue(server),
+            _ => Vec::new(),
         }
     }
 

@@ -215,10 +215,10 @@ impl Zone {
         node.into_iter().flat_map(|node| [kind::A, kind::AAAA].into_iter().filter_map(|kind| node.set(kind)))
     }
 
-    /// Returns the addresses that this zone has for the name servers of a delegation.
-    pub fn glue(&self, servers: &RecordSet) -> Vec<IpAddr> {
-        let names = servers.data.iter().flat_map(|data| &data.names).filter(|name| name.zone_start.is_some());
-        let sets = names.flat_map(|name| self.addresses(&name.key, true));
+    /// Returns the IP addresses of a name in wire form, even if it is in a delegated zone.
+    pub fn glue(&self, name: &[u8]) -> Vec<IpAddr> {
+        let Some(key) = key_in(name, &self.name) else { return Vec::new() };
+        let sets = self.addresses(&key, true);
         sets.flat_map(|set| set.data.iter().filter_map(|data| data.address(set.kind))).collect()
     }
 

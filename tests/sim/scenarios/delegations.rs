@@ -13,16 +13,19 @@ use crate::{
 
 scenarios![
     addresses_in_the_file_come_before_the_recursors,
+    changed_delegation_replaces_cached_responses,
     silent_name_server_is_asked_last,
     delegation_in_a_circle_ends
 ];
 
 /// Lets an agent serve these records of a zone, also on port 53.
 fn name_server(mut site: Site, zone: &str, records: &str, recursors: &[&Site]) -> Site {
-    site.folder
-        .write("own.zone", &format!("$ORIGIN {zone}.\n@ 60 SOA ns admin 1 60 60 60 60\n@ NS ns\n{records}"));
+    site.folder.write(
+        &format!("zones/{zone}.zone"),
+        &format!("$ORIGIN {zone}.\n@ 60 SOA ns admin 1 60 60 60 60\n@ NS ns\n{records}"),
+    );
     let recursors = Vec::from_iter(recursors.iter().map(|site| site.address));
-    let dns = json!({"zones": [site.folder.join("own.zone")], "listen": [format!("{}:53", site.address)]});
+    let dns = json!({"zones": [site.folder.join("zones")], "listen": [format!("{}:53", site.address)]});
     site.folder.write("more.json", &json!({"recursors": recursors, "lictor": {"dns": dns}}).to_string());
     site.restart();
     site
@@ -40,6 +43,25 @@ fn addresses_in_the_file_come_before_the_recursors() {
         assert_eq!(oak.resolve(name)[0], "10.5.0.1", "{name}");
     }
     assert_eq!(oak.resolve("other.example"), ["203.0.113.1"]);
+}
+
+fn changed_delegation_replaces_cached_responses() {
+    let public = name_server(Site::joined("public", &[]), "example", "* A 203.0.113.1\n", &[]);
+    let inner = name_server(Site::joined("inner", &[]), "ad.corp.example", "pc A 10.5.0.1\n", &[]);
+    let oak = name_server(Site::joined("oak", &[]), "corp.example", "ad NS NS.other.example.\n", &[&public]);
+    sleep(5);
+    assert_eq!(oak.resolve("pc.ad.corp.example"), ["203.0.113.1"]);
+
+    // Another file gets the address of the name server.
+    let records =
+        format!("$ORIGIN other.example.\n@ 60 SOA ns admin 1 60 60 60 60\n@ NS ns\nns A {}\n", inner.address);
+    oak.folder.write("zones/other.example.zone", &records);
+    sleep(5);
+    for _ in ["new", "cached"] {
+        let reply = ask_tcp((oak.address, 8600).into(), "pc.ad.corp.example.", RecordType::A);
+        assert_eq!(reply.answers[0].data.to_string(), "10.5.0.1");
+        assert!(reply.metadata.recursion_available);
+    }
 }
 
 fn silent_name_server_is_asked_last() {

@@ -63,7 +63,9 @@ impl Shared {
         limits: &ResponseLimits,
         settings: &Settings,
     ) -> bool {
-        let Some(result) = self.recursors.cached(&Question::new(query), &settings.recursion) else {
+        let is_delegated = deferred.kind == QueryKind::StaticZone;
+        let Some(result) = self.recursors.cached(&Question::new(query), is_delegated, &settings.recursion)
+        else {
             return false;
         };
         match put_result(out, query, limits, &result) {
