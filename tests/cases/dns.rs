@@ -876,7 +876,9 @@ impl Servers {
             match responder.respond(&view, &question.client, &question.packet, &mut out) {
                 Outcome::Answered => replies.push((name, Some(out))),
                 Outcome::NoResponse => replies.push((name, None)),
-                Outcome::Deferred(_) => {} // the servers below wait for the missing data
+                // The servers below wait for the missing data, but only loopback reaches them.
+                Outcome::Deferred(_) if question.client.ip.is_loopback() => {}
+                Outcome::Deferred(_) => replies.push((name, None)),
             }
             silent = replies.last().is_some_and(|(_, reply)| reply.is_none());
         }
