@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn failing_recursor_is_last_and_probed_until_it_responds() {
-        let (mut health, mut random) = (Health::default(), fastrand::Rng::with_seed(1));
+        let mut health = Health::default();
+        let mut random = fastrand::Rng::with_seed(1);
         #[expect(clippy::disallowed_methods, reason = "the test needs any point in time")]
         let start = Instant::now();
         let mut turn =
@@ -179,7 +180,8 @@ mod tests {
 
     #[test]
     fn recursors_are_queried_in_order_if_all_fail() {
-        let (mut health, mut random) = (Health::default(), fastrand::Rng::with_seed(1));
+        let mut health = Health::default();
+        let mut random = fastrand::Rng::with_seed(1);
         #[expect(clippy::disallowed_methods, reason = "the test needs any point in time")]
         let start = Instant::now();
         for last in [1, 1, 1, 2, 2, 2] {
@@ -208,7 +210,8 @@ mod tests {
 
     #[test]
     fn random_strategy_distributes_queries() {
-        let (mut health, mut random) = (Health::default(), fastrand::Rng::with_seed(1));
+        let mut health = Health::default();
+        let mut random = fastrand::Rng::with_seed(1);
         #[expect(clippy::disallowed_methods, reason = "the test needs any point in time")]
         let now = Instant::now();
         let firsts: Vec<_> = (0..200)
