@@ -32,6 +32,10 @@ class Sizes:
     changes: int = 100
     # Reads that show which server the client agent uses.
     probes: int = 120
+    # The data of the workloads `route-*`, which also have `nodes`.
+    route_instances: int = 2000
+    route_keys: int = 10_000
+    tokens: int = 200
 
 
 FULL = Sizes()
@@ -46,6 +50,9 @@ TINY = Sizes(
     kills=1,
     changes=5,
     probes=36,
+    route_instances=40,
+    route_keys=50,
+    tokens=3,
 )
 
 

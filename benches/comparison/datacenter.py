@@ -39,6 +39,10 @@ class Datacenter:
         self.clients: list[Agent] = []
         # The client agents that were restarted after a crash, and the ends of their logs.
         self.crashes: dict[Agent, str] = {}
+        # Further configuration of all agents.
+        self.settings: dict[str, object] = {}
+        # What the preparation of a stage has created, by the names that its workloads use.
+        self.ids: dict[str, str] = {}
 
     @property
     def agents(self) -> list[Agent]:
@@ -55,7 +59,7 @@ class Datacenter:
     def start_servers(self, count: int) -> None:
         addresses = [str(self.setup.net[1 + number]) for number in range(count)]
         settings = {"server": True, "bootstrap_expect": count, "retry_join": addresses, "retry_interval": "1s"}
-        settings |= self.security.server_settings() if self.security else {}
+        settings |= self.settings | (self.security.server_settings() if self.security else {})
         for number, address in enumerate(addresses):
             self.servers.append(Agent(self.program, f"server-{number}", address, self.folder, settings))
         for server in self.servers:
@@ -70,6 +74,7 @@ class Datacenter:
         token = ""
         if self.security:
             settings, token = self.security.client_settings(self.admin(self.leader()))
+        settings |= self.settings
         settings |= {"retry_join": [server.address for server in self.servers], "retry_interval": "2s"}
         settings["services"] = [{"name": name, "port": 8080, "token": token} for name in services]
         address = str(self.setup.net[1 + len(self.agents)])
@@ -133,12 +138,13 @@ class Datacenter:
 
 
 @contextmanager
-def started(program: Path, setup: Setup, servers: int) -> Iterator[Datacenter]:
+def started(program: Path, setup: Setup, servers: int, settings: dict[str, object]) -> Iterator[Datacenter]:
     """Starts the servers. At the end, it kills all agents and removes their files."""
     folder = tempfile.TemporaryDirectory(prefix="compare-")
     datacenter = None
     try:
         datacenter = Datacenter(program, setup, Path(folder.name))
+        datacenter.settings = settings
         datacenter.start_servers(servers)
         yield datacenter
     finally:

@@ -54,7 +54,8 @@ def conditions(options: Options) -> str:
         f"{'with' if setup.secure else 'without'} gossip key, TLS and tokens. "
         "Times in µs and ms are CPU time of all agents.\n"
         f"The client agent uses {'the leader' if setup.via_leader else 'a follower'}, in a datacenter with "
-        f"{sizes.instances:,} instances of {sizes.services} services on {sizes.nodes} nodes."
+        f"{sizes.instances:,} instances of {sizes.services} services on {sizes.nodes} nodes. The rows for each route "
+        f"have {sizes.route_instances:,} instances, {sizes.route_keys:,} keys and {sizes.tokens} tokens."
     )
 
 
@@ -65,7 +66,7 @@ def run_stage(options: Options, name: str, stage: Stage, results: Results) -> No
         step = f"start of the agents for {', '.join(workload.name for workload in remaining)}"
         is_prepared = False
         try:
-            with datacenter.started(options.programs[name], options.setup, stage.servers) as running:
+            with datacenter.started(options.programs[name], options.setup, stage.servers, stage.settings) as running:
                 stage.prepare(running)
                 is_prepared = True
                 while remaining:
@@ -91,6 +92,8 @@ def compare(options: Options) -> int:
         for _ in range(options.rounds):
             for name in options.programs:
                 run_stage(options, name, stage, results)
+        if stage.is_ranked:
+            results.rank(stage.title)
     print(table.markdown(results, details=options.details))
     if options.json:
         options.json.write_text(json.dumps(asdict(results), indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
@@ -101,7 +104,7 @@ def compare(options: Options) -> int:
 
 def hold(options: Options) -> int:
     [program] = options.programs.values()
-    with datacenter.started(program, options.setup, at_client.STAGE.servers) as running:
+    with datacenter.started(program, options.setup, at_client.STAGE.servers, {}) as running:
         at_client.STAGE.prepare(running)
         server, leader = placement.place(running)
         for one in running.agents:

@@ -8,12 +8,13 @@ from fnmatch import fnmatchcase
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from . import at_client, at_server, catalog, many_agents
+from . import at_client, at_server, catalog, many_agents, routes
 from .datacenter import Setup
-from .workload import Stage
+from .workload import Stage, Workload
 
-STAGES = [at_client.STAGE, at_server.STAGE, many_agents.STAGE]
+STAGES = [at_client.STAGE, at_server.STAGE, many_agents.STAGE, *routes.STAGES]
 NAMES = [workload.name for stage in STAGES for workload in stage.workloads]
+LISTED = ", ".join([*(name for name in NAMES if not name.startswith("route")), "route-*", "route10-*"])
 
 
 @dataclass(frozen=True)
@@ -52,7 +53,7 @@ def workload_names(text: str) -> list[str]:
     names = []
     for pattern in text.split(","):
         if not (matches := [name for name in NAMES if fnmatchcase(name, pattern)]):
-            raise argparse.ArgumentTypeError(f"no workload matches {pattern!r}; there are: {', '.join(NAMES)}")
+            raise argparse.ArgumentTypeError(f"no workload matches {pattern!r}; there are: {LISTED}")
         names += matches
     return names
 
@@ -67,7 +68,7 @@ def command_line() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="benches/compare",
         description="Runs workloads against programs that have Consul's interface, and prints a Markdown table.",
-        epilog=f"Workloads: {', '.join(NAMES)}. benches/README.md describes them.",
+        epilog=f"Workloads: {LISTED}. benches/README.md describes them.",
     )
     add = parser.add_argument
     add("programs", nargs="+", type=program, metavar="NAME=PATH", help="programs; ratios refer to the first one")
@@ -103,7 +104,11 @@ def parse() -> Options:
         parser.error(f"--net has too few addresses for {found.agents} agents")
     if found.hold and len(programs) > 1:
         parser.error("--hold takes one program")
-    stages = [replace(stage, workloads=[one for one in stage.workloads if one.name in found.only]) for stage in STAGES]
+
+    def is_wanted(workload: Workload) -> bool:
+        return workload.name in found.only and (found.secure or not workload.needs_tokens)
+
+    stages = [replace(stage, workloads=list(filter(is_wanted, stage.workloads))) for stage in STAGES]
     sizes = catalog.TINY if found.tiny else catalog.FULL
     setup = Setup(found.net, found.secure, found.seconds, found.agents, found.via == "leader", sizes)
     stages = [stage for stage in stages if stage.workloads]

@@ -44,6 +44,14 @@ class Results:
         if figure.warning:
             self.warnings.append(f"{program}: {figure.label}: {figure.warning}")
 
+    def rank(self, stage: str) -> None:
+        """Sorts the rows of a stage by the ratio of the last program to the first. Failures come first."""
+        programs = list(self.versions)
+        rows = [row for row in self.rows if row.stage == stage]
+        ratios = {row.workload: row.ratio(programs[-1], programs[0]) or math.inf for row in rows if not row.is_detail}
+        rows.sort(key=lambda row: -ratios[row.workload])
+        self.rows = [row for row in self.rows if row.stage != stage] + rows
+
 
 def number(value: float, digits: int = 3) -> str:
     """Formats a number with at least `digits` significant digits, and without an exponent."""

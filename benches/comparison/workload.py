@@ -1,7 +1,7 @@
 """Types for workloads and their figures, and the measurement of CPU time under load."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from .datacenter import Datacenter
 from .wrk import Load
@@ -26,6 +26,8 @@ class Workload:
     measure: Callable[[Datacenter], list[Figure]]
     # The load generator that must be installed.
     tool: str | None = None
+    # The workload runs only with `--secure`.
+    needs_tokens: bool = False
 
 
 @dataclass(frozen=True)
@@ -36,6 +38,10 @@ class Stage:
     servers: int
     prepare: Callable[[Datacenter], None]
     workloads: list[Workload]
+    # Further configuration of all agents.
+    settings: dict[str, object] = field(default_factory=dict)
+    # The results are sorted by their ratio, the worst first.
+    is_ranked: bool = False
 
 
 def cost(
@@ -46,12 +52,12 @@ def cost(
     `send` generates load for the given number of seconds. Its first call warms up caches and connections.
     """
     leader = datacenter.leader()
-    send(WARM_UP_SECS)
+    send(min(WARM_UP_SECS, datacenter.setup.secs))
     before = {agent: agent.cpu_secs() for agent in datacenter.agents}
     load = send(datacenter.setup.secs)
     micros = {agent: (agent.cpu_secs() - start) * 1e6 / load.responses for agent, start in before.items()}
     figures = [
-        Figure(label, sum(micros.values()), "µs"),
+        Figure(label, sum(micros.values()) + load.commands_cpu_secs * 1e6 / load.responses, "µs"),
         Figure(f"{label}: responses", load.responses / load.secs, "/s", is_detail=not shows_rate),
     ]
     if datacenter.clients:

@@ -15,6 +15,8 @@ class Load:
     responses: int
     secs: float
     lost: int = 0
+    # CPU time of the commands that were measured.
+    commands_cpu_secs: float = 0
 
 
 @dataclass(frozen=True)

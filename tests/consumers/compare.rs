@@ -19,6 +19,21 @@ const ROWS: [(&str, &str); 10] = [
 ];
 
 #[test]
+fn each_route_of_the_comparison_has_the_expected_response() {
+    require!("python3", "openssl");
+    let [first, second, third] = fresh_network();
+    let mut command = piped("benches/compare");
+    command.arg(format!("debug={}", lictor_path())).arg(format!("--net={first}.{second}.{third}"));
+    let table = run(command.args(["--tiny", "--secure", "--seconds=0.02", "--only=route-*"])).success();
+    for label in
+        ["`GET /v1/health/state/critical`, blocking", "DNS `mixed`", "`kv get a`", "`PUT /v1/acl/token`"]
+    {
+        let row = table.lines().find(|line| line.starts_with(&format!("| {label} | ")));
+        assert!(row.is_some_and(|row| row.ends_with(" µs |")), "no figure for {label}:\n{table}");
+    }
+}
+
+#[test]
 fn comparison_measures_secured_agents_and_removes_their_files() {
     require!("python3", "wrk", "dnsperf", "openssl");
     let (temporary, output) = (Folder::new(), Folder::new());
