@@ -381,7 +381,7 @@ impl ForwardHandler {
             return Ok(known.clone());
         }
         let mut decoded: Settings = msgpack::decode(encoded)?;
-        // In another datacenter, the sender would take a host name for one of its own catalog.
+        // A sender in another datacenter must not resolve missing host names, because it would search the wrong catalog.
         decoded.sender_has_fallback = !decoded.fallback.is_empty() && decoded.datacenter == own_datacenter;
         decoded.fallback.clear();
         if decoded.datacenter != own_datacenter {

@@ -91,7 +91,8 @@ fn set(names: &mut OrdSet<Key>, name: &Key, was_failing: bool, is_failing: bool)
 }
 
 impl Catalog {
-    /// Returns the names of the nodes that have a check with a status other than passing, also one of an instance on standby.
+    /// Returns the names of the nodes that have a check with this status, which must not be passing. The checks of
+    /// instances on standby count, too.
     pub fn nodes_with_failing_checks(&self, status: &Status) -> BTreeSet<Key> {
         let counted = self.failing.checks.iter().map(|check| &check.0);
         let with_roles = self.failing.candidates.keys().filter_map(|name| self.service(name));

@@ -122,7 +122,7 @@ pub struct CacheStatus {
     pub misses: u64,
 }
 
-/// Maximum number of addresses that are used of one delegation. Further ones are ignored.
+/// Maximum number of name server addresses for one delegation. Further ones are ignored.
 const DELEGATED_SERVERS_MAX: usize = 32;
 /// Maximum number of open sockets. Further recursors count as failed.
 const SOCKETS_MAX: usize = 768;

@@ -345,7 +345,8 @@ fn is_parent_of_tag(entry: &ServiceEntry, text: &str) -> bool {
     tags.any(|tag| fold(tag).ends_with(&end))
 }
 
-/// Returns the digits of a name that may be the start of a node's ID. As in Consul, the last of an odd number is ignored.
+/// Returns the digits of a name that may be the start of a node's ID. If their number is odd, the last one is
+/// ignored, as in Consul.
 fn id_digits(text: &str) -> Option<String> {
     let mut digits = text.replace('-', "");
     if digits.len() < ID_DIGITS_MIN || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {

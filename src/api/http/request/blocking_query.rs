@@ -109,7 +109,8 @@ impl Scope {
         }
     }
 
-    /// Visits the indexes of the readable nodes and instances whose changes a list signals without showing them.
+    /// Visits the index of each readable node and instance behind a list. A change of one must end a wait even if the list
+    /// stays the same, because clients then read other lists.
     fn visit_signalled(&self, view: &View, mut visit: impl FnMut(u64)) {
         let mut visit_node = |entry: &Arc<NodeEntry>| {
             visit(entry.node().modified);

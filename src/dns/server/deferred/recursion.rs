@@ -184,7 +184,7 @@ impl Shared {
         Ok(self.clone().respond(deferred, None, permit, hops).boxed())
     }
 
-    /// Returns whether all unresolved hosts of a response have names of this agent, which only the fallback can know.
+    /// Returns whether all unresolved hosts of a response are in zones of this agent, so that no recursor is needed.
     pub(super) fn has_only_own_hosts(&self, answer: &Answer) -> bool {
         answer.unresolved.iter().all(|host| self.recursors.is_own(&[&host.name[..], &[0]].concat()))
     }
