@@ -285,16 +285,19 @@ fn is_known(sections: &[Vec<String>; 2], catalog: &Catalog, settings: &Settings,
     let additional = additional.iter().filter(|record| !record.starts_with("web.service.consul."));
     let sections = [answers.iter().collect::<Vec<_>>(), additional.collect()];
     let mut seen: [BTreeSet<String>; 2] = Default::default();
-    // An instance with the name of a node lowers the TTL of all addresses, but a limited response may not have drawn it.
+    // An instance with the name of a node or of `web` lowers the TTL of all addresses, but a limited response may not have
+    // drawn it.
+    let service_ttl =
+        [("*", 5), ("api", 9), ("web", 60)].map(|(name, secs)| (name.into(), Duration::from_secs(secs)));
     let lasting_nodes = Settings { node_ttl: Duration::from_secs(60), ..settings.clone() };
+    let lasting_hosts = Settings { service_ttl: service_ttl.into_iter().collect(), ..lasting_nodes.clone() };
     (0..60).any(|seed| {
         let more =
             describe(&mut Responder::without_tables(seed), catalog, &settings, &client, packet).sections;
         seen.iter_mut().zip(more).for_each(|(seen, more)| seen.extend(more));
-        if seed > 0 {
+        for lasting in [&lasting_nodes, &lasting_hosts].into_iter().filter(|_| seed > 0) {
             let [answers, _] =
-                describe(&mut Responder::without_tables(seed), catalog, &lasting_nodes, &client, packet)
-                    .sections;
+                describe(&mut Responder::without_tables(seed), catalog, lasting, &client, packet).sections;
             seen[0].extend(answers);
         }
         // A response with all instances may be too large for TXT records.

@@ -193,3 +193,40 @@ fn responses_read_few_instances() {
         }
     }
 }
+
+/// One of 100 instances has a host name. Only the responses that begin with it read any instance.
+#[test]
+fn host_name_is_resolved_only_when_it_is_drawn() {
+    const ROUNDS: usize = 20_000;
+    let mut catalog = Catalog::default();
+    for number in 0..100 {
+        register(&mut catalog, number, "passing", |_, service| service.tags = tags());
+    }
+    register(&mut catalog, 500, "passing", |_, service| service.name = "edge".into());
+    register(&mut catalog, 7, "passing", |_, service| {
+        service.tags = tags();
+        service.address = "node-00500.node.consul".into();
+    });
+    let (settings, zones) = (Settings::default(), StaticZones::default());
+    for (state, name) in [
+        (CatalogState::Current, "web.service.consul"),
+        (CatalogState::Current, "blue.web.service.consul"),
+        (CatalogState::Stale, "web.service.consul"),
+    ] {
+        let view = View::new(Some(&catalog), &settings, &zones, state);
+        let (packet, mut response) = (query(name, kind::A, 512), Vec::new());
+        let mut responder = Responder::new(5);
+        // The first query builds the tables.
+        responder.respond(&view, &CLIENT, &packet, &mut response);
+        let mut starts_with_host = 0;
+        for _ in 0..ROUNDS {
+            INSTANCES_READ.set(0);
+            responder.respond(&view, &CLIENT, &packet, &mut response);
+            let numbers = instances(&packet, &response);
+            assert_eq!(numbers.len(), 3, "{state:?}, {name}: {numbers:?}");
+            assert_eq!(INSTANCES_READ.get() > 0, numbers[0] == 500, "{state:?}, {name}: {numbers:?}");
+            starts_with_host += usize::from(numbers[0] == 500);
+        }
+        assert!((150..250).contains(&starts_with_host), "{state:?}, {name}: {starts_with_host} of {ROUNDS}");
+    }
+}

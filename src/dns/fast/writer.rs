@@ -22,7 +22,7 @@ use crate::{
     protocol::{HEAD_BYTES, HOSTS_MAX, NAME_BYTES_MAX, message::kind},
     respond::AddressKind,
 };
-use lictor_catalog::ServiceEntry;
+use lictor_catalog::{Instance, ServiceEntry};
 
 /// Buffers that are reused for all queries of a thread.
 #[derive(Default)]
@@ -114,13 +114,23 @@ impl Writer {
         let Some(source) = self.choose_source(request, &parts) else { return Outcome::NoData };
         let has_hosts = || parts.iter().any(|part| part.count(Source::Hosts, request.only_passing) > 0);
         if matches!(request.kind, Kind::A | Kind::Aaaa) && source != Source::Hosts && has_hosts() {
-            return self.draw_mixed(request, source, out.len(), random);
+            return self.write_mixed(request, &parts, source, out, random);
         }
         if let Some(origin) = request.origin {
             self.start_nearest(request, origin, source, &mut parts, random);
         }
-        let pool = &Pool { request, parts: &parts, source };
-        match source {
+        self.write_from_pool(&Pool { request, parts: &parts, source }, out, random)
+    }
+
+    /// Writes records for the candidates that the sampler has got.
+    fn write_from_pool<'a>(
+        &mut self,
+        pool: &Pool<'a, '_>,
+        out: &mut Vec<u8>,
+        random: &mut fastrand::Rng,
+    ) -> Outcome<'a> {
+        let request = pool.request;
+        match pool.source {
             _ if !request.compress && request.kind != Kind::Srv => {
                 self.draw_instances(pool, out.len(), random)
             }
@@ -163,17 +173,50 @@ impl Writer {
         self.sampler.total() > 0
     }
 
-    /// Draws from a service that has host names beside the addresses of `family`. The first draw decides the order. The
-    /// others add enough instances of each kind, because the host names may not resolve.
+    /// Answers for a service that has host names beside the addresses of `family`. The host names are needed only if one
+    /// of them is drawn first, or if the addresses do not fill the response.
+    fn write_mixed<'a>(
+        &mut self,
+        request: &Request<'a, '_>,
+        parts: &[Part<'a>],
+        family: Source,
+        out: &mut Vec<u8>,
+        random: &mut fastrand::Rng,
+    ) -> Outcome<'a> {
+        let question_end = out.len();
+        if !request.compress || request.origin.is_some() {
+            return self.draw_mixed(request, family, None, question_end, random);
+        }
+        let instances = Pool { request, parts, source: Source::Instances };
+        self.fill(request, parts, Source::Instances);
+        self.sampler.start(1, instances.weights());
+        let first = self.sampler.next(instances.weights(), random).map(|first| instances.find(first));
+        if first.as_ref().is_some_and(|first| first.record.key_for(family).is_some()) {
+            self.fill(request, parts, family);
+            match self.write_from_pool(&Pool { request, parts, source: family }, out, random) {
+                Outcome::Written { answers, cut: false, .. }
+                    if usize::from(answers) < request.answers_max =>
+                {
+                    out.truncate(question_end);
+                }
+                full => return full,
+            }
+        }
+        self.draw_mixed(request, family, first.map(|first| first.instance()), question_end, random)
+    }
+
+    /// Draws the instances that follow `first`. The first draw decides the order. The others add enough instances of each
+    /// kind, because the host names may not resolve.
     #[cold]
     fn draw_mixed<'a>(
         &mut self,
         request: &Request<'a, '_>,
         family: Source,
+        first: Option<&'a Instance>,
         question_end: usize,
         random: &mut fastrand::Rng,
     ) -> Outcome<'a> {
-        let mut all = Vec::new();
+        let mut all = Vec::from_iter(first);
         let mut is_cut = false;
         for source in [Source::Instances, family, Source::Hosts] {
             let (mut parts, _) = request.parts();
