@@ -1,7 +1,7 @@
 //! Index of the checks that do not pass, and of their nodes and services. With it, an overview of a large catalog does
 //! not read all records.
 
-use std::{borrow::Cow, cmp::Ordering, collections::BTreeSet, sync::Arc};
+use std::{borrow::Cow, cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 use ahash::AHashSet;
 use imbl::{OrdMap, OrdSet};
@@ -91,15 +91,19 @@ fn set(names: &mut OrdSet<Key>, name: &Key, was_failing: bool, is_failing: bool)
 }
 
 impl Catalog {
-    /// Returns the names of the nodes that have a check with this status, which must not be passing. The checks of
+    /// Returns the checks with this status, which must not be passing, by the name of their node. The checks of
     /// instances on standby count, too.
-    pub fn nodes_with_failing_checks(&self, status: &Status) -> BTreeSet<Key> {
+    pub fn failing_checks_by_node(&self, status: &Status) -> BTreeMap<Key, Vec<&Arc<Check>>> {
         let counted = self.failing.checks.iter().map(|check| &check.0);
         let with_roles = self.failing.candidates.keys().filter_map(|name| self.service(name));
-        let of_roles =
-            with_roles.flat_map(|service| service.instances()).flat_map(|instance| &*instance.checks);
-        let found = counted.chain(of_roles).filter(|check| check.status == *status);
-        found.map(|check| fold_key(&check.node)).collect()
+        let excused = with_roles
+            .flat_map(|service| service.instances())
+            .flat_map(|instance| instance.checks.iter().filter(|check| instance.service.excuses(check)));
+        let mut by_node = BTreeMap::<Key, Vec<_>>::new();
+        for check in counted.chain(excused).filter(|check| check.status == *status) {
+            by_node.entry(fold_key(&check.node)).or_default().push(check);
+        }
+        by_node
     }
 
     /// Panics unless the index has exactly the checks, nodes and services that do not pass.

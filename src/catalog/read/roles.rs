@@ -79,7 +79,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::{Check, Command, ListRange, Node, Register, Service, Target, View};
+    use crate::{Check, Command, ListRange, Node, Register, Service, Status, Target, View};
 
     /// The columns are `lictor-role-holders`, the checks of two candidates, and the expected numbers of passing instances,
     /// of failing checks, and of holders if that is a fault. A check is critical unless it names a status.
@@ -122,6 +122,11 @@ mod tests {
         let services = view.overview().services(range);
         let counts = services.items[0].1;
         assert_eq!(services.failing, usize::from(counts.is_failing()));
+        for status in [Status::Critical, Status::Warning] {
+            let all = view.nodes().flat_map(|entry| view.checks_on(entry));
+            let listed = view.failing_checks(&status).flat_map(|(_, checks)| checks);
+            assert_eq!(listed.count(), all.filter(|check| check.status == status).count(), "{status:?}");
+        }
         let holders = catalog.role_faults().next().map_or("-".into(), |fault| fault.holders.to_string());
         format!("{} {} {holders}", counts.passing, view.overview().failing_checks(range).total)
     }

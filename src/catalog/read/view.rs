@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     Access, Authorization, Catalog, Check, Entry, Instance, Node, NodeCoordinate, NodeEntry, Query,
-    QueryResult, ServiceEntry, Session, Source,
+    QueryResult, ServiceEntry, Session, Source, Status,
     acl::{Operation, Resource, Right},
     fold,
 };
@@ -73,6 +73,15 @@ impl View {
         self.catalog.nodes().filter(|entry| self.has_node(entry.node()))
     }
 
+    /// Returns the nodes that match, in no particular order. It is much faster than [`View::nodes`] if they are few.
+    pub fn nodes_matching(&self, matches: impl Fn(&Node) -> bool) -> impl Iterator<Item = &Arc<NodeEntry>> {
+        let reads_all =
+            self.authorization().is_none_or(|caller| caller.may_all(Resource::Node, Operation::Read));
+        // The rights come first, so that no condition reveals anything about hidden nodes.
+        let is_wanted = move |node: &Node| (reads_all || self.has_node(node)) && matches(node);
+        self.catalog.nodes.values().filter(move |entry| is_wanted(entry.node()))
+    }
+
     /// Returns all services, sorted by name. This does not need the right to read their nodes.
     pub fn services(&self) -> impl Iterator<Item = &Arc<ServiceEntry>> {
         self.catalog.services().filter(|service| self.has(Resource::Service, &**service.name()))
@@ -125,6 +134,37 @@ impl View {
         own.chain(of_services).filter(move |_| has_node)
     }
 
+    /// Returns the checks with this status, which must not be passing, and their nodes. The nodes are sorted by name.
+    pub fn failing_checks(
+        &self,
+        status: &Status,
+    ) -> impl Iterator<Item = (&Arc<NodeEntry>, Vec<&Arc<Check>>)> {
+        self.catalog.failing_checks_by_node(status).into_iter().filter_map(|(node, mut checks)| {
+            checks.retain(|check| self.has_check(check));
+            self.catalog.node(&node).filter(|_| !checks.is_empty()).map(|entry| (entry, checks))
+        })
+    }
+
+    /// Returns the sorted keys with a prefix. Each is cut after the first separator that follows the prefix, and is
+    /// then listed only once. An empty separator cuts nothing.
+    pub fn key_names<'a>(&'a self, prefix: &'a [u8], separator: &[u8]) -> Vec<&'a [u8]> {
+        let mut names = Vec::new();
+        let mut keys = self.catalog.keys_from(prefix);
+        while let Some(key) = keys.next().filter(|key| key.starts_with(prefix)) {
+            if !self.has(Resource::Key, key) {
+                continue;
+            }
+            let Some(folder) = folder_of(key, prefix.len(), separator) else {
+                names.push(key);
+                continue;
+            };
+            names.push(folder);
+            let Some(end) = end_of_prefix(folder) else { break };
+            keys = self.catalog.keys_from(&end);
+        }
+        names
+    }
+
     /// Returns all entries of the key-value store whose keys have this prefix.
     pub fn entries_under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Arc<Entry>> {
         self.catalog.entries_under(prefix).filter(|entry| self.has(Resource::Key, &*entry.key))
@@ -155,5 +195,58 @@ impl View {
     pub fn may_measure_from(&self, node: &str) -> bool {
         let right = Right::new(Resource::Node, Operation::Read, node);
         self.authorization.as_ref().is_none_or(|authorization| authorization.may(&right))
+    }
+}
+
+/// Returns a key up to the end of its first separator at or after `start`. `None` if it has none.
+fn folder_of<'a>(key: &'a [u8], start: usize, separator: &[u8]) -> Option<&'a [u8]> {
+    if separator.is_empty() {
+        return None;
+    }
+    let at = key[start..].windows(separator.len()).position(|window| window == separator)?;
+    Some(&key[..start + at + separator.len()])
+}
+
+/// Returns the first key after all those with this prefix. `None` if no key can follow them.
+fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    Some(end)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::{Command, KvWrite};
+
+    #[test]
+    fn key_names_equal_those_from_reading_every_key() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut text = |lengths| -> Vec<u8> {
+            (0..random.usize(lengths)).map(|_| [0, b'/', b'0', 0xfe, 0xff][random.usize(..5)]).collect()
+        };
+        let mut catalog = Catalog::default();
+        for _ in 0..400 {
+            let write = KvWrite { key: text(1..6).as_slice().into(), ..KvWrite::default() };
+            catalog.apply(Command::Kv(write)).0.unwrap();
+        }
+        let view = View::new(Arc::new(catalog), None);
+        for _ in 0..500 {
+            let (prefix, separator) = (text(0..3), text(0..3));
+            let cut = |key: &[u8]| {
+                let mut ends = prefix.len() + separator.len()..=key.len();
+                let end = ends.find(|end| !separator.is_empty() && key[..*end].ends_with(&separator));
+                key[..end.unwrap_or(key.len())].to_vec()
+            };
+            let expected: BTreeSet<_> = view.entries_under(&prefix).map(|entry| cut(&entry.key)).collect();
+            assert_eq!(
+                view.key_names(&prefix, &separator),
+                Vec::from_iter(expected),
+                "{prefix:?} {separator:?}"
+            );
+        }
     }
 }

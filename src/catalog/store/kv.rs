@@ -87,6 +87,12 @@ impl Catalog {
         with_prefix(&self.kv.entries, prefix).map(|(_, entry)| entry)
     }
 
+    /// Returns the sorted keys that are not less than `start`.
+    pub(crate) fn keys_from<'a>(&'a self, start: &[u8]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let range = (Bound::Included(Blob::from(start)), Bound::Unbounded);
+        self.kv.entries.range::<_, Blob>(range).map(|(key, _)| &**key)
+    }
+
     /// Returns the index that a read of this key reports: that of the entry, or that of the whole store if
     /// the key does not exist.
     pub fn entry_index(&self, key: &[u8]) -> u64 {
@@ -96,9 +102,16 @@ impl Catalog {
     /// Returns the index that a read of this prefix reports: that of the last change or deletion of a key that the
     /// caller may read. If there is none, returns that of the whole store.
     pub fn entries_index(&self, prefix: &[u8], may_read: impl Fn(&[u8]) -> bool) -> u64 {
-        let readable = self.key_changes(prefix).filter(|(key, _)| may_read(key));
-        let newest = readable.map(|(_, index)| index).max().unwrap_or(0);
-        if prefix.is_empty() || newest == 0 { self.kv_index() } else { newest }
+        if prefix.is_empty() {
+            return self.kv_index();
+        }
+        let mut newest = 0;
+        for (key, index) in self.key_changes(prefix) {
+            if index > newest && may_read(key) {
+                newest = index;
+            }
+        }
+        if newest == 0 { self.kv_index() } else { newest }
     }
 
     /// Returns the keys and tombstones with this prefix, each with the index of its last change.

@@ -323,6 +323,38 @@ async fn filtered_lists_wake_only_for_changes_of_readable_instances() {
     secured.api.stop().await;
 }
 
+#[tokio::test]
+async fn list_of_failures_wakes_only_for_changes_of_readable_instances() {
+    let mut secured = Secured::start(DefaultPolicy::Deny).await;
+    secured
+        .create_token("proxy", r#"node "oak" { policy = "read" } service "web" { policy = "read" }"#)
+        .await;
+    let [root, proxy] = ["root", "proxy"].map(|name| format!("X-Consul-Token: {}\r\n", secured.secret(name)));
+    let (api, path) = (&secured.api, "/v1/health/state/critical");
+    let register = async |node, name, port, status| {
+        let service = format!(r#"{{"Service":"{name}","Port":{port}}}"#);
+        let check = format!(r#"{{"CheckID":"{name}","ServiceID":"{name}","Status":"{status}"}}"#);
+        let body = format!(r#"{{"Node":"{node}","Address":"10.0.0.1","Service":{service},"Check":{check}}}"#);
+        assert_eq!(ask(api.addr, "PUT", "/v1/catalog/register", &root, &body).await.text(), "true");
+    };
+    register("oak", "web", 80, "critical").await;
+    // Nothing is hidden before the first case.
+    let cases = [(81, "oak", "db", "passing"), (82, "oak", "db", "critical"), (83, "elm", "web", "critical")];
+    for (port, node, hidden, status) in cases {
+        let first = ask(api.addr, "GET", path, &proxy, "").await;
+        let pending = wait_for_with(api, path, index(&first), &proxy).await;
+        let woken = api.backend.woken();
+        register(node, hidden, port, status).await;
+        let waits_again = async || api.backend.woken() > woken && api.backend.waiting() > 0;
+        crate::support::until(&format!("the query waits after {status} {hidden} on {node}"), waits_again)
+            .await;
+        register("oak", "web", port, "critical").await;
+        let response = response_of(pending).await;
+        assert!(index(&response) > index(&first) && response.text() == first.text(), "{response:?}");
+    }
+    secured.api.stop().await;
+}
+
 /// Spring Cloud Consul waits for one prefix after the other, so a wait for an empty one must not hide changes of others.
 #[tokio::test]
 async fn readable_keys_end_the_wait_for_an_empty_prefix() {

@@ -101,6 +101,30 @@ async fn selected_instances_follow_a_change_and_a_restore() {
 }
 
 #[tokio::test]
+async fn node_meta_selects_only_readable_nodes() {
+    let table = [
+        // The token and the parameters; the services and the nodes.
+        ("root", "node-meta=name:elm", r#"{"web":["blue","green"]}"#, "elm"),
+        ("root", "node-meta=name:Fir", r#"{"db":[]}"#, "Fir"),
+        ("root", "node-meta=", r#"{"db":[],"web":["blue","green"]}"#, "ash elm Fir oak"),
+        ("reader", "node-meta=name:oak", r#"{"web":["blue"]}"#, "oak"),
+        ("reader", "node-meta=name:elm", "{}", ""),
+        ("reader", "node-meta=&node-meta=name:elm", "{}", ""),
+    ];
+    let secured = start().await;
+    register(&secured, "Fir", "db", &[], "passing").await;
+    for (token, parameters, services, expected) in table {
+        let answer = read(&secured, token, &format!("/v1/catalog/services?{parameters}")).await;
+        assert_eq!(answer.text(), services, "{parameters} as {token}");
+        let listed = json(&read(&secured, token, &format!("/v1/catalog/nodes?{parameters}")).await);
+        let names =
+            Vec::from_iter(listed.as_array().unwrap().iter().map(|node| node["Node"].as_str().unwrap()));
+        assert_eq!(names.join(" "), expected, "{parameters} as {token}");
+    }
+    secured.api.stop().await;
+}
+
+#[tokio::test]
 async fn lists_follow_a_changed_policy() {
     let table = [
         // The rules; the services, whether their list is filtered, and the nodes with the tag.

@@ -117,7 +117,10 @@ impl Scope {
             view.instances_on(entry).for_each(|instance| visit(instance.service.modified));
         };
         match self {
-            Scope::State(_) => view.nodes().for_each(visit_node),
+            Scope::State(state) => match failing_status(state) {
+                Some(status) => view.failing_checks(&status).for_each(|(entry, _)| visit_node(entry)),
+                None => view.nodes().for_each(visit_node),
+            },
             Scope::NodeChecks(name) => {
                 if let Some(entry) = view.unfiltered().node(name).filter(|entry| view.has_node(entry.node()))
                 {
@@ -249,13 +252,15 @@ impl BlockingQuery {
     async fn respond(&mut self, answer: Answer<'_>) -> Outcome {
         let known = self.known_response(answer);
         let mut deadline = None;
-        let (view, reply) = loop {
+        let (index, reply) = loop {
+            let mut waited = None;
             if deadline.is_none()
                 && let Some(wait) = self.wait_on_empty_prefix()
             {
-                let view = wait.await?;
-                let reply = answer(&view);
-                break (view, reply);
+                waited = Some(wait.await?);
+            }
+            if let Some(view) = waited {
+                break (self.scope.index(view.unfiltered()), answer(&view));
             }
             let view = match self.view_without_wait() {
                 Some(view) => view,
@@ -269,15 +274,14 @@ impl BlockingQuery {
             };
             let reply = if self.only_waits { Reply::empty() } else { answer(&view) };
             let index = self.scope.index(view.unfiltered());
-            let is_hidden = known.is_some_and(|known| self.is_change_hidden(known, &reply, &view));
-            if !is_hidden || index <= self.options.index || self.is_over(deadline) {
-                break (view, reply);
+            let is_hidden = |known| self.is_change_hidden(known, &reply, &view);
+            if index <= self.options.index || self.is_over(deadline) || !known.is_some_and(is_hidden) {
+                break (index, reply);
             }
             // Something has changed that the caller may not read, so the wait continues.
             self.options.index = index;
         };
         let contact = self.api.cluster.contact();
-        let index = self.scope.index(view.unfiltered());
         let mut reply = reply
             .with_header((const { HeaderName::from_static("x-consul-index") }, index.into()))
             .with_contact(contact)
@@ -316,8 +320,8 @@ impl BlockingQuery {
     fn known_response(&self, answer: Answer<'_>) -> Option<Known> {
         let caller = self.rights.authorization.as_ref()?;
         let catalog = self.catalog();
-        let waits = self.options.index > 0 && self.scope.index(&catalog) <= self.options.index;
-        if !waits || self.only_waits || self.scope.is_readable_for(caller) {
+        let may_hide = self.options.index > 0 && !self.only_waits && !self.scope.is_readable_for(caller);
+        if !may_hide || self.scope.index(&catalog) > self.options.index {
             return None;
         }
         let caller = caller.with_new_flag();
@@ -328,8 +332,10 @@ impl BlockingQuery {
 
     /// Returns whether the caller learns nothing new from a response, because it may not read what has changed.
     fn is_change_hidden(&self, known: Known, reply: &Reply, view: &View) -> bool {
-        let is_filtered = known.is_filtered || view.authorization().is_some_and(Authorization::is_filtered);
-        is_filtered && self.digest(reply, &view.with_new_flag()) == Some(known.digest)
+        let is_filtered = |view: &View| view.authorization().is_some_and(Authorization::is_filtered);
+        let signalled = view.with_new_flag();
+        self.digest(reply, &signalled) == Some(known.digest)
+            && (known.is_filtered || is_filtered(view) || is_filtered(&signalled))
     }
 
     /// Returns a digest of all that the caller learns from a response. `None` if the response has none.
@@ -460,9 +466,9 @@ impl Topics for Scope {
 fn topics_of_status(catalog: &Catalog, status: Status) -> Vec<Topic> {
     // A change on a healthy node should not wake the many clients that watch for failures.
     if status != Status::Passing {
-        let nodes = catalog.nodes_with_failing_checks(&status);
+        let nodes = catalog.failing_checks_by_node(&status);
         if nodes.len() <= WATCHED_NODES_MAX {
-            return nodes.into_iter().map(Topic::Node).chain([Topic::State(status)]).collect();
+            return nodes.into_keys().map(Topic::Node).chain([Topic::State(status)]).collect();
         }
     }
     vec![Topic::Nodes, Topic::Services, Topic::State(status)]
@@ -473,6 +479,12 @@ const WATCHED_NODES_MAX: usize = 64;
 
 /// Selects checks in any state.
 pub const ANY: &str = "any";
+
+/// Returns the status that a state selects, unless the state includes passing checks.
+pub fn failing_status(state: &str) -> Option<Status> {
+    let status = Status::from(state);
+    (state != ANY && status != Status::Passing).then_some(status)
+}
 
 /// Finds a node as [`find_node`] does, if the caller may read it.
 pub fn visible_node<'a>(view: &'a View, name: &str) -> Option<&'a Arc<NodeEntry>> {

@@ -46,7 +46,7 @@ impl Call {
 }
 
 /// Returns whether a node has metadata that is written as `key:value`. An empty `pair` matches every node.
-fn has_meta(node: &Node, pair: &str) -> bool {
+pub fn has_meta(node: &Node, pair: &str) -> bool {
     let (key, wanted) = pair.split_once(':').unwrap_or((pair, ""));
     pair.is_empty()
         || node.meta.as_ref().and_then(|meta| meta.get(key)).is_some_and(|value| **value == *wanted)

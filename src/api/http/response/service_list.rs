@@ -1,16 +1,20 @@
 //! Cached lists of all services with their tags, for `/v1/catalog/services`.
 //!
 //! The lists are stored in the catalog, which drops them when an instance or its node changes. Results of checks do not
-//! count. A new list is joined from the tags that each chunk has stored, so it reads no instances. Only a request with
-//! `filter` or `node-meta` reads them all, once after each change.
+//! count. A new list is joined from the tags that each chunk has stored, so it reads no instances. A request with
+//! `node-meta` reads those of the selected nodes, and one with only `filter` reads them all, once after each change.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
+use ahash::AHashMap;
 use uuid::Uuid;
 
 use super::{Json, recent::Recent};
-use crate::http::{request::selection::InstanceTest, transport::SharedJson};
-use lictor_catalog::{Authorization, Instance, ServiceEntry, Text, View};
+use crate::http::{
+    request::selection::{InstanceTest, has_meta},
+    transport::SharedJson,
+};
+use lictor_catalog::{Authorization, Instance, Node, ServiceEntry, Text, View, fold};
 
 /// Maximum size of all cached lists as JSON. Beyond it, the list that was unused for the longest time is removed.
 const BYTES_MAX: usize = 4 << 20;
@@ -61,16 +65,17 @@ impl ServiceList {
     }
 
     fn encode(&self, view: &View) -> Encoded {
-        let has_conditions =
-            self.key.filter.is_some() || self.key.node_meta.first().is_some_and(|pair| !pair.is_empty());
+        let has_node_meta = self.key.node_meta.iter().any(|pair| !pair.is_empty());
+        let mut by_node = has_node_meta.then(|| self.tags_on_selected_nodes(view));
         let mut json = Json::default();
         json.object(|json| {
             for service in view.services() {
-                let tags = match &self.test {
-                    None => Some(service.tags(usize::MAX)),
+                let tags = match (&mut by_node, &self.test) {
+                    (Some(by_node), _) => by_node.remove(&**service.key()),
+                    (None, None) => Some(service.tags(usize::MAX)),
                     // Conditions for nodes must not reveal nodes that the caller may not read.
-                    Some(test) => tags(service, |instance| {
-                        (!has_conditions || view.has_instance(instance)) && test(instance)
+                    (None, Some(test)) => tags(service, |instance| {
+                        (self.key.filter.is_none() || view.has_instance(instance)) && test(instance)
                     }),
                 };
                 if let Some(tags) = tags {
@@ -80,6 +85,18 @@ impl ServiceList {
         });
         let is_filtered = view.authorization().is_some_and(Authorization::is_filtered);
         Encoded { body: Arc::new(SharedJson::new(json.into_bytes())), is_filtered }
+    }
+
+    /// Returns the tags of the matching instances on the nodes that `node-meta` selects, by the key of their service.
+    fn tags_on_selected_nodes<'a>(&self, view: &'a View) -> AHashMap<Cow<'a, str>, BTreeSet<&'a Text>> {
+        let is_selected = |node: &Node| self.key.node_meta.iter().all(|pair| has_meta(node, pair));
+        let mut found = AHashMap::<_, BTreeSet<_>>::new();
+        for instance in view.nodes_matching(is_selected).flat_map(|entry| entry.instances()) {
+            if self.test.as_ref().is_none_or(|test| test(instance)) {
+                found.entry(fold(&instance.service.name)).or_default().extend(instance.service.tags.iter());
+            }
+        }
+        found
     }
 }
 
@@ -101,7 +118,7 @@ fn tags(service: &ServiceEntry, wanted: impl Fn(&Instance) -> bool) -> Option<BT
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lictor_catalog::{Catalog, Check, Command, Node, Register, Service, Status, Target};
+    use lictor_catalog::{Catalog, Check, Command, Register, Service, Status, Target};
 
     fn register(node: &str, address: &str, name: &str, tag: &str, status: &str) -> Command {
         let service =

@@ -86,8 +86,14 @@ async fn datacenters(call: Call) -> Outcome {
 async fn nodes(call: Call) -> Outcome {
     let filter = call.filter::<NodeRecord>()?;
     call.read(Scope::Nodes, |view, json| {
-        let wanted = |entry: &&Arc<NodeEntry>| call.wants_node(entry.node()) && filter.matches(entry.node());
-        let entries = call.sorted_by_distance(view, view.nodes().filter(wanted), |entry| &entry.node().name);
+        let mut entries: Vec<&Arc<NodeEntry>>;
+        if call.query.has("node-meta") {
+            entries = view.nodes_matching(|node| call.wants_node(node) && filter.matches(node)).collect();
+            entries.sort_by_cached_key(|entry| fold(&entry.node().name));
+        } else {
+            entries = view.nodes().filter(|entry| filter.matches(entry.node())).collect();
+        }
+        let entries = call.sorted_by_distance(view, entries.into_iter(), |entry| &entry.node().name);
         json.list(|json| entries.iter().for_each(|entry| encode::node(json, entry.node())));
     })
     .await

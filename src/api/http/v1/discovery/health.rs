@@ -6,7 +6,7 @@ use crate::http::{
     agent::Pending,
     request::{
         Call, Scope,
-        blocking_query::{ANY, or_error},
+        blocking_query::{ANY, failing_status, or_error},
     },
     response::{Form, Json, Outcome, encode},
     routing::{
@@ -99,15 +99,19 @@ async fn checks(call: Call) -> Outcome {
 
 async fn state(call: Call) -> Outcome {
     let (state, filter) = (call.name("Missing check state")?, call.filter()?);
-    let status = Status::from(state);
     call.read(Scope::State(state.into()), |view, json| {
-        json.list(|json| {
-            let entries = view.nodes().filter(|entry| call.wants_node(entry.node()));
-            for entry in call.sorted_by_distance(view, entries, |entry| &entry.node().name) {
-                let checks = view.checks_on(entry).filter(|check| state == ANY || check.status == status);
-                write(json, view, checks, &filter);
+        let by_node: Vec<_> = match failing_status(state) {
+            Some(status) => {
+                view.failing_checks(&status).filter(|(entry, _)| call.wants_node(entry.node())).collect()
             }
-        });
+            None => {
+                let is_wanted = |check: &&Arc<Check>| state == ANY || check.status == Status::Passing;
+                let entries = view.nodes().filter(|entry| call.wants_node(entry.node()));
+                entries.map(|entry| (entry, view.checks_on(entry).filter(is_wanted).collect())).collect()
+            }
+        };
+        let by_node = call.sorted_by_distance(view, by_node.into_iter(), |(entry, _)| &entry.node().name);
+        json.list(|json| by_node.into_iter().for_each(|(_, checks)| write(json, view, checks, &filter)));
     })
     .await
 }

@@ -1,7 +1,5 @@
 //! `/v1/kv`: the key-value store.
 
-use std::collections::BTreeSet;
-
 use hyper::Method;
 
 use crate::http::{
@@ -12,7 +10,7 @@ use crate::http::{
     v1::undo,
 };
 use lictor_catalog::{
-    Answer, Blob, Command, KvVerb, KvWrite, Refusal, View,
+    Answer, Blob, Command, KvVerb, KvWrite, Refusal,
     acl::{Operation, Resource},
 };
 use lictor_cluster::Repeat;
@@ -89,7 +87,7 @@ fn not_found() -> Reply {
 async fn keys(call: Call, prefix: Blob) -> Outcome {
     let separator = call.query.get("separator").or(call.query.get("seperator")).unwrap_or_default();
     call.read_plain(entries(&call, &prefix), |view| {
-        let names = names(view, &prefix, separator.as_bytes());
+        let names = view.key_names(&prefix, separator.as_bytes());
         match names.is_empty() && !prefix.is_empty() {
             true => not_found(),
             false => Reply::json(|json| {
@@ -100,15 +98,6 @@ async fn keys(call: Call, prefix: Blob) -> Outcome {
         }
     })
     .await
-}
-
-fn names<'a>(view: &'a View, prefix: &'a [u8], separator: &[u8]) -> BTreeSet<&'a [u8]> {
-    let cut_at_separator = |key: &'a [u8]| {
-        let places = || key[prefix.len()..].windows(separator.len());
-        let found = if separator.is_empty() { None } else { places().position(|at| at == separator) };
-        found.map_or(key, |at| &key[..prefix.len() + at + separator.len()])
-    };
-    view.entries_under(prefix).map(|entry| cut_at_separator(&entry.key)).collect()
 }
 
 async fn put(call: Call) -> Outcome {
