@@ -74,7 +74,8 @@ struct Table {
 /// The rules for one name, and for all names that start with it.
 #[derive(Clone, Debug)]
 struct NameRules {
-    name: Box<str>,
+    /// Not a `Box`, because an empty one points to no memory, and `memcmp` is many times slower then.
+    name: Arc<str>,
     exact: Option<MergedRule>,
     prefix: Option<MergedRule>,
     /// Position of the longest other name that is a prefix of this one and has a rule for prefixes.
@@ -282,9 +283,9 @@ fn permits(level: Level, operation: Operation) -> bool {
 /// Merges the rules for the same names, and returns them sorted by name. If `fold` is true, names are compared in lower
 /// case.
 fn merge(rules: &[(&Rule, &Arc<str>)], resource: Resource, fold: bool) -> Vec<NameRules> {
-    let mut groups: BTreeMap<(Box<str>, Match), RulesOfPolicies> = BTreeMap::new();
+    let mut groups: BTreeMap<(Arc<str>, Match), RulesOfPolicies> = BTreeMap::new();
     for (rule, policy) in rules {
-        let name = if fold { rule.name.to_ascii_lowercase().into() } else { Box::from(&*rule.name) };
+        let name = if fold { rule.name.to_ascii_lowercase().into() } else { Arc::from(&*rule.name) };
         groups.entry((name, rule.matches)).or_default().push((rule, policy));
     }
     let mut names: Vec<NameRules> = Vec::with_capacity(groups.len());
