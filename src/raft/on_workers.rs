@@ -1,5 +1,5 @@
 //! Runs the state machine on the worker threads. openraft would run it on the thread that sends heartbeats.
-//! Only small writes of keys for which no reader waits stay on that thread.
+//! Only small writes of keys and new sessions for which no reader waits stay on that thread.
 
 use std::sync::Arc;
 

@@ -20,7 +20,7 @@ use super::{
     },
     storage::log::Log,
     types::SnapshotData,
-    writes::entry_cost::{INLINE_BYTES_MAX, writes_only_single_keys},
+    writes::entry_cost::{INLINE_BYTES_MAX, changes_only_single_records},
 };
 use crate::publish::{Published, Publisher, Waiters};
 use lictor_catalog::{Catalog, Command, Journal, Reply, Restore, RowKey, Topic};
@@ -156,7 +156,7 @@ impl StateMachine {
 
     /// Returns whether applying these entries is so little work that it cannot delay a heartbeat.
     pub(super) fn is_quick(&self, entries: &[Entry<Types>]) -> bool {
-        self.bytes_of(entries) <= INLINE_BYTES_MAX && writes_only_single_keys(entries)
+        self.bytes_of(entries) <= INLINE_BYTES_MAX && changes_only_single_records(entries)
     }
 
     /// Applies entries for which `is_quick` is true. If publishing the result could take long, also returns the topics,
@@ -183,7 +183,7 @@ impl StateMachine {
     fn is_large(&self, entries: &[Entry<Types>]) -> bool {
         let may_take_long = |command: &Command| {
             matches!(command, Command::Restore(Restore::End { .. } | Restore::EndWith { .. }))
-                || command.has_shared_cost()
+                || self.catalog.is_slow_to_check(command)
         };
         self.bytes_of(entries) >= LARGE_BYTES
             || entries.iter().any(|entry| match &entry.payload {

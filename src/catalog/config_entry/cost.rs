@@ -5,11 +5,11 @@
 //! it equally.
 
 use super::{
-    Chain, ChainOptions, ConfigEntry, EntryBody, EntryKind, EntryWrite, IntentionList, IntentionSource,
-    IntentionWrite, Permission, Route, SourceChange, WILDCARD, chain::ChainError,
+    Chain, ChainOptions, ConfigEntry, EntryBody, EntryChange, EntryKind, EntryWrite, IntentionList,
+    IntentionSource, IntentionWrite, Permission, Route, SourceChange, WILDCARD, chain::ChainError,
 };
 use crate::{
-    Catalog, Command, filter,
+    Catalog, Command, filter, fold_key,
     msgpack::{bytes_of, count_bytes},
     pattern::{self, Budget, PatternError},
 };
@@ -154,8 +154,20 @@ impl Command {
 }
 
 impl Catalog {
+    /// Returns whether checking or applying a command can take long, because it compiles chains or regular expressions.
+    pub fn is_slow_to_check(&self, command: &Command) -> bool {
+        if let Command::ConfigEntries(write) = command.without_rights()
+            && let [EntryChange { kind: EntryKind::ServiceDefaults, name, .. }] = &write.changes[..]
+        {
+            let kinds = [EntryKind::Resolver, EntryKind::Router, EntryKind::Splitter];
+            let has_chain = kinds.into_iter().any(|kind| self.config_entry(kind, name).is_some());
+            return has_chain || self.config_entries.lookups.of(&fold_key(name)).next().is_some();
+        }
+        command.has_shared_cost()
+    }
+
     /// Checks what a command would cost together with the stored entries. It takes long only if
-    /// [`Command::has_shared_cost`] is true.
+    /// [`Catalog::is_slow_to_check`] is true.
     ///
     /// # Errors
     /// If the command must not be proposed. Other faults are left to [`Catalog::apply`].

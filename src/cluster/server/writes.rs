@@ -172,7 +172,8 @@ impl Server {
     async fn write_in_turn(&self, command: Command) -> Result<Reply, ProposeError> {
         let turn = timeout(COST_CHECK_WAIT, self.cost_check.clone().lock_owned()).await;
         let turn = turn.map_err(|_| ProposeError::Overloaded)?;
-        if let Err(refusal) = COST_CHECKS.run(|| self.check_cost(&command)).await {
+        let is_slow = self.raft.catalog().is_slow_to_check(&command);
+        if let Err(refusal) = COST_CHECKS.run_if(is_slow, || self.check_cost(&command)).await {
             return Ok(Err(refusal));
         }
         // The task keeps the turn if the client goes away.

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::{cluster::Cluster, *};
 use crate::writes::commit_delay::COMMIT_DELAY;
-use lictor_catalog::{KvVerb, KvWrite};
+use lictor_catalog::{KvOp, KvVerb, KvWrite, Op};
 use lictor_rpc::Lane;
 
 /// Simulated time in which a message arrives, but a delayed one does not.
@@ -16,6 +16,13 @@ const DELIVERY: Duration = Duration::from_millis(6);
 
 fn write_key(verb: KvVerb, key: &str, value_bytes: usize) -> Command {
     Command::Kv(KvWrite { verb, key: key.into(), value: "x".repeat(value_bytes).as_str().into(), flags: 0 })
+}
+
+/// Returns a transaction with these verbs, each for a key of its own.
+fn transaction(verbs: &[&str]) -> Command {
+    let operation =
+        |verb: &&str| Op::Kv(KvOp { verb: (*verb).into(), key: (*verb).into(), ..KvOp::default() });
+    Command::Txn(verbs.iter().map(operation).collect())
 }
 
 /// Writes keys one after the other.
@@ -56,6 +63,7 @@ async fn single_key_and_other_changes_are_reported_at_once() {
         (0, write_key(KvVerb::Set, "b", 1)),
         (5, register("ash", 81)),
         (5, write_key(KvVerb::DeleteTree, "a", 0)),
+        (5, transaction(&["set", "delete-tree"])),
     ];
     for (keys_before, command) in cases {
         write_keys(&leader, keys_before).await;
@@ -108,6 +116,9 @@ async fn only_small_writes_of_unwatched_keys_are_applied_without_the_workers() {
         (write_key(KvVerb::Set, "a/b", 40 << 10), None, false),
         (write_key(KvVerb::DeleteTree, "a", 0), None, false),
         (register("ash", 80), None, false),
+        (transaction(&["set", "cas", "delete"]), None, true),
+        (transaction(&["set", "delete-tree"]), None, false),
+        (transaction(&["set", "get-tree"]), None, false),
     ];
     for (number, (command, topic, is_quick)) in cases.into_iter().enumerate() {
         let idle = tokio::runtime::Builder::new_current_thread().build().unwrap();

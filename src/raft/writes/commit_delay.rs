@@ -1,15 +1,15 @@
 //! Decides whether a follower needs a message of its own to learn of a commit.
 //!
-//! openraft sends such a message after each entry. While a client writes keys in quick succession, the next entry reports
-//! the commit, too, which halves the number of messages. All other changes are reported at once, because followers answer
-//! DNS queries and check tokens with their own catalog.
+//! openraft sends such a message after each entry. While a client writes keys or creates sessions in quick succession, the
+//! next entry reports the commit, too, which halves the number of messages. All other changes are reported at once, because
+//! followers answer DNS queries and check tokens with their own catalog.
 
 use std::time::Duration;
 
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
-use super::entry_cost::writes_only_single_keys;
+use super::entry_cost::changes_only_single_records;
 use crate::Types;
 
 /// Maximum time for which a commit waits for the next entry. After that, it is reported in a message of its own.
@@ -18,7 +18,7 @@ pub(crate) const COMMIT_DELAY: Duration = Duration::from_millis(10);
 /// What a leader has reported to one follower.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct CommitDelay {
-    /// Whether the follower knows the commit of all its entries, except of those that only write keys.
+    /// Whether the follower knows the commit of all its entries, except of those that only write keys or create sessions.
     lacks_only_keys: bool,
     /// When openraft last wanted to send a message without entries.
     last_report: Option<Instant>,
@@ -34,6 +34,9 @@ impl CommitDelay {
     /// Returns the state after the follower has accepted this message.
     pub(crate) fn after(self, request: &AppendEntriesRequest<Types>) -> CommitDelay {
         let knows_earlier = self.lacks_only_keys || request.leader_commit >= request.prev_log_id;
-        CommitDelay { lacks_only_keys: knows_earlier && writes_only_single_keys(&request.entries), ..self }
+        CommitDelay {
+            lacks_only_keys: knows_earlier && changes_only_single_records(&request.entries),
+            ..self
+        }
     }
 }

@@ -4,7 +4,7 @@
 use openraft::{Entry, EntryPayload};
 
 use crate::Types;
-use lictor_catalog::{Command, KvVerb, msgpack::count_bytes};
+use lictor_catalog::{Command, KvVerb, Op, SessionWrite, msgpack::count_bytes};
 
 /// Entries above this size are encoded, copied, sent, applied and freed on another thread.
 pub(crate) const INLINE_BYTES_MAX: usize = 32 << 10;
@@ -17,12 +17,17 @@ pub(crate) fn command_bytes(entries: &[Entry<Types>], bytes_max: usize) -> usize
     })
 }
 
-/// Returns whether each command writes or deletes one key. Other commands can be small and still change many records.
-pub(crate) fn writes_only_single_keys(entries: &[Entry<Types>]) -> bool {
-    let writes_key =
-        |command: &Command| matches!(command, Command::Kv(write) if write.verb != KvVerb::DeleteTree);
+/// Returns whether each command changes only single keys, or creates a session. Other commands can be small and still
+/// change many records.
+pub(crate) fn changes_only_single_records(entries: &[Entry<Types>]) -> bool {
+    let is_single = |command: &Command| match command.without_rights() {
+        Command::Kv(write) => write.verb != KvVerb::DeleteTree,
+        Command::Txn(ops) => ops.iter().all(|op| matches!(op, Op::Kv(op) if !op.verb.ends_with("-tree"))),
+        Command::Session(SessionWrite::Create(_)) => true,
+        _ => false,
+    };
     entries.iter().all(|entry| match &entry.payload {
-        EntryPayload::Normal(commands) => commands.iter().all(writes_key),
+        EntryPayload::Normal(commands) => commands.iter().all(is_single),
         EntryPayload::Blank | EntryPayload::Membership(_) => false,
     })
 }

@@ -166,3 +166,16 @@ fn single_intentions_cannot_add_up_to_a_costly_entry() {
     let error = propose(&mut catalog, put_source(json!({"Name": "new", "Action": "allow"}))).unwrap_err();
     assert!(error.contains("each of 128 sources gets a copy"), "{error}");
 }
+
+#[test]
+fn defaults_are_quick_to_check_only_for_a_service_outside_all_chains() {
+    let write = |text: &str| Command::ConfigEntries(EntryWrite::parse("dc1", text).unwrap());
+    let defaults = |name| write(&json!({"Kind": "service-defaults", "Name": name}).to_string());
+    let redirect = write(r#"{"Kind": "service-resolver", "Name": "web", "Redirect": {"Service": "api"}}"#);
+    let mut catalog = Catalog::default();
+    assert!(catalog.is_slow_to_check(&redirect));
+    propose(&mut catalog, redirect).unwrap();
+    for (name, is_slow) in [("Web", true), ("API", true), ("db", false)] {
+        assert_eq!(catalog.is_slow_to_check(&defaults(name)), is_slow, "{name}");
+    }
+}

@@ -92,7 +92,7 @@ async fn write(call: Call) -> Outcome {
         call.check(Resource::Mesh, Operation::Write, "")?;
         return Err(HttpError::failed("Config entries are not supported by this agent"));
     }
-    let changes = VALIDATIONS.run(|| changes(&call)).await?;
+    let changes = VALIDATIONS.run_if(!is_small_defaults(&call.body), || changes(&call)).await?;
     let others = call.api.cluster.known_datacenters().names_by_distance();
     let is_datacenter =
         |name: &str| others.iter().chain([call.api.datacenter()]).any(|known| **known == *name);
@@ -107,6 +107,13 @@ async fn write(call: Call) -> Outcome {
     }
     let notes = Vec::from_iter(call.catalog().unfiltered().unfollowed_rules(services).take(NOTES_MAX));
     Ok(reply.with_warning(&notes.join("; ")))
+}
+
+/// Returns whether a body has only the defaults of one service, which have no regular expressions to compile.
+fn is_small_defaults(body: &[u8]) -> bool {
+    const BYTES_MAX: usize = 4 << 10;
+    let kind = || Some(ConfigEntry::decode(&parse_body(body).ok()?).ok()?.kind());
+    body.len() <= BYTES_MAX && kind() == Some(EntryKind::ServiceDefaults)
 }
 
 /// Decodes and validates the body of a write.
