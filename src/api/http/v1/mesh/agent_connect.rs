@@ -90,7 +90,11 @@ impl From<MeshError> for HttpError {
 
 async fn roots(call: Call) -> Outcome {
     call.require_mesh()?;
-    let wait = call.mesh_wait()?;
+    // Roots are public, so no server has to check the token.
+    let wait = match call.mesh_wait()? {
+        Wait::Current => Wait::Cached,
+        wait => wait,
+    };
     let snapshot = call.api.mesh.read(call.subject(Kind::Roots), &call.caller.token, wait).await?;
     Ok(with_headers(Reply::serialized(snapshot.value.roots().ok_or_else(MeshError::unexpected)?)?, &snapshot))
 }
