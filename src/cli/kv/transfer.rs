@@ -1,11 +1,11 @@
 //! `lictor kv export` and `lictor kv import`: copy keys as JSON, in the format of Consul's commands.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, slice};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Entry, QUERY_ERROR, clean, path, read, read_data, without_colon};
 use crate::{
@@ -46,6 +46,20 @@ struct ExportedKey {
     value: Option<String>,
 }
 
+/// A key that is being imported.
+struct Write {
+    /// The key in the data, without the prefix.
+    name: String,
+    key: String,
+    flags: u64,
+    value: Vec<u8>,
+}
+
+/// Maximum number of keys in one transaction, which is Consul's limit.
+const BATCH_KEYS_MAX: usize = 64;
+/// Maximum size of the values in one transaction. Larger values get one request each.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+
 pub async fn export(client: Client, Export { prefix }: Export) -> Outcome {
     let prefix = prefix.as_deref().unwrap_or("");
     let prefix = prefix.strip_prefix('/').unwrap_or(prefix);
@@ -83,18 +97,34 @@ pub async fn import(client: Client, Import { prefix, data }: Import) -> Outcome 
     let data = data.filter(is_set).ok_or_else(|| Failure::new("Error! Missing DATA argument"))?;
     let data = read_data(&data).context("Error!").map_err(without_colon)?;
     let all = parse(data).context("Cannot unmarshal data")?;
+    let decoded = all.into_iter().map(|exported| Write::new(exported, prefix.as_deref().unwrap_or("")));
+    let writes = decoded.collect::<Result<Vec<_>, _>>()?;
     let mut progress = Progress::for_items("Importing", "keys");
-    for exported in all {
-        let key = join(prefix.as_deref().unwrap_or(""), &exported.key);
-        // The command `base64` breaks its lines.
-        let value = BASE64_STANDARD.decode(exported.value.unwrap_or_default().replace(['\r', '\n'], ""));
-        let value = value.context(&format!("Error base64 decoding value for key {}", exported.key))?;
-        let request = put(&key, exported.flags.unwrap_or(0), value);
-        client.ok(request).await.context(&format!("Error! Failed writing data for key {}", exported.key))?;
-        print(format_args!("Imported: {key}"))?;
-        progress.add(1);
+    for batch in writes.chunks(BATCH_KEYS_MAX) {
+        let is_small = batch.iter().map(|write| write.value.len()).sum::<usize>() <= BATCH_BYTES_MAX;
+        let is_written = is_small && client.ok(transaction(batch).expect_refusal()).await.is_ok();
+        for write in batch {
+            // A failed transaction writes nothing. Single requests write the keys up to the one that fails, and name it.
+            if !is_written {
+                client
+                    .ok(put(write))
+                    .await
+                    .context(&format!("Error! Failed writing data for key {}", write.name))?;
+            }
+            print(format_args!("Imported: {}", write.key))?;
+            progress.add(1);
+        }
     }
     Ok(())
+}
+
+impl Write {
+    fn new(ExportedKey { key: name, flags, value }: ExportedKey, prefix: &str) -> Result<Write, Failure> {
+        // The command `base64` breaks its lines.
+        let value = BASE64_STANDARD.decode(value.unwrap_or_default().replace(['\r', '\n'], ""));
+        let value = value.context(&format!("Error base64 decoding value for key {name}"))?;
+        Ok(Write { key: join(prefix, &name), name, flags: flags.unwrap_or(0), value })
+    }
 }
 
 /// Reads exported keys. A key such as `a//b` becomes `a/b`, under which clients find it, unless the data has that key,
@@ -125,13 +155,16 @@ pub fn fits_in_path(key: &str) -> bool {
 }
 
 /// Returns the request that writes a key. It is a transaction if no path can name the key.
-fn put(key: &str, flags: u64, value: Vec<u8>) -> Request {
-    if fits_in_path(key) {
-        return Request::put(path(key)).with("flags", flags.to_string()).body(value);
+fn put(write: &Write) -> Request {
+    if !fits_in_path(&write.key) {
+        return transaction(slice::from_ref(write));
     }
-    let operation =
-        json!({"Verb": "set", "Key": key, "Flags": flags, "Value": BASE64_STANDARD.encode(value)});
-    Request::put("/v1/txn").body(json!([{"KV": operation}]).to_string())
+    Request::put(path(&write.key)).with("flags", write.flags.to_string()).body(write.value.clone())
+}
+
+fn transaction(writes: &[Write]) -> Request {
+    let operation = |Write { key, flags, value, .. }: &Write| json!({"KV": {"Verb": "set", "Key": key, "Flags": flags, "Value": BASE64_STANDARD.encode(value)}});
+    Request::put("/v1/txn").body(Value::from_iter(writes.iter().map(operation)).to_string())
 }
 
 /// Joins a prefix and a key with exactly one slash.
