@@ -7,7 +7,7 @@ use std::{
 };
 
 use lictor_io::net::socket_table;
-use procfs::process::{FDTarget, Process, all_processes};
+use procfs::process::{FDTarget, all_processes};
 
 /// Process that uses a socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,13 +43,22 @@ pub fn explain(error: &io::Error, protocol: &str, addr: SocketAddr) -> String {
 /// Returns which other program would keep an agent from listening at `addr`, and what to do. A running agent and the
 /// sockets that systemd holds for it do not count.
 pub fn predict(addr: SocketAddr) -> Option<String> {
+    let is_own_name = |name: &str| name.starts_with("lictor") || name == "systemd";
+    // Usually the agent itself has the port. The open files of other programs are then not read, because they can be many.
+    let is_held_by_agent = |inode| processes(inode, is_own_name).next().is_some();
+    if socket_table::tcp()
+        .filter(|entry| is_conflicting(entry, addr))
+        .all(|entry| is_held_by_agent(entry.inode))
+    {
+        return None;
+    }
     holders("TCP", addr).into_iter().find_map(|holder| {
         let name = match &holder.process {
             Some((_, name)) => name,
             None if holder.user == "systemd-resolve" => &holder.user,
             None => return None,
         };
-        let is_own = holder.user == "lictor" || name.starts_with("lictor") || name == "systemd";
+        let is_own = holder.user == "lictor" || is_own_name(name);
         (!is_own).then(|| format!("{addr} conflicts with a socket of {holder}; {}", advice(name)))
     })
 }
@@ -58,14 +67,13 @@ pub fn predict(addr: SocketAddr) -> Option<String> {
 pub fn holders(protocol: &str, addr: SocketAddr) -> Vec<Holder> {
     let sockets =
         if protocol == "TCP" { Vec::from_iter(socket_table::tcp()) } else { socket_table::udp().collect() };
-    let conflicting = sockets.iter().filter(|entry| entry.listens && conflicts(entry.local, addr));
+    let conflicting = sockets.iter().filter(|entry| is_conflicting(entry, addr));
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let mut found: Vec<Holder> = Vec::new();
     for entry in conflicting {
         let user = user_name(&users, entry.uid);
-        let processes = processes(entry.inode);
-        let known =
-            processes.into_iter().map(|process| Holder { process: Some(process), user: user.clone() });
+        let known = processes(entry.inode, |_| true)
+            .map(|process| Holder { process: Some(process), user: user.clone() });
         let mut known: Vec<Holder> = known.collect();
         if known.is_empty() {
             known.push(Holder { process: None, user });
@@ -104,6 +112,10 @@ fn advice(name: &str) -> &'static str {
     }
 }
 
+fn is_conflicting(socket: &socket_table::SocketEntry, addr: SocketAddr) -> bool {
+    socket.listens && conflicts(socket.local, addr)
+}
+
 /// Returns whether two sockets with these addresses conflict.
 fn conflicts(one: SocketAddr, other: SocketAddr) -> bool {
     let (a, b) = (one.ip().to_canonical(), other.ip().to_canonical());
@@ -123,14 +135,14 @@ pub fn user_name(passwd: &str, uid: u32) -> String {
     name.map_or(uid.clone(), str::to_string)
 }
 
-/// Returns the ID and name of each process that has the socket open and that this process may inspect.
-fn processes(inode: u64) -> Vec<(u32, String)> {
-    let has_socket = |process: &Process| {
-        let mut files = process.fd().into_iter().flatten().flatten();
-        files.any(|file| file.target == FDTarget::Socket(inode))
-    };
-    let holders = all_processes().into_iter().flatten().flatten().filter(has_socket);
-    holders.filter_map(|process| Some((process.pid.cast_unsigned(), process.stat().ok()?.comm))).collect()
+/// Returns the ID and name of each process that has the socket open, of those with a wanted name that this process may
+/// inspect.
+fn processes(inode: u64, is_wanted: impl Fn(&str) -> bool) -> impl Iterator<Item = (u32, String)> {
+    all_processes().into_iter().flatten().flatten().filter_map(move |process| {
+        let name = process.stat().ok().map(|stat| stat.comm).filter(|name| is_wanted(name))?;
+        let mut files = process.fd().ok()?.flatten();
+        files.any(|file| file.target == FDTarget::Socket(inode)).then(|| (process.pid.cast_unsigned(), name))
+    })
 }
 
 #[cfg(test)]
