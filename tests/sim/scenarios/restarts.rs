@@ -23,6 +23,7 @@ scenarios![
     first_answers_after_a_restart_are_right_in_both_datacenters,
     only_server_answers_for_other_datacenters_from_its_first_query,
     first_query_after_a_restart_gets_the_stored_replica_of_another_datacenter,
+    frequent_changes_are_saved_twice_a_minute_and_at_a_stop,
     server_that_crashes_after_a_write_is_current_without_a_further_one,
     stopped_agent_fails_after_15_seconds_and_a_silent_one_sooner,
     ttl_keeps_running_across_a_restart_but_not_across_a_boot,
@@ -148,6 +149,24 @@ fn first_query_after_a_restart_gets_the_stored_replica_of_another_datacenter() {
         ash.restart();
         assert_eq!(ash.resolve("web.service.sea.consul"), addresses(&[sea]), "round {round}");
     }
+}
+
+fn frequent_changes_are_saved_twice_a_minute_and_at_a_stop() {
+    let oak = Site::joined("oak", &[]);
+    let mut ash = Site::joined("ash", &[&oak.invite(&[])]);
+    sleep(60);
+    let path = ash.folder.join("data/replica.snapshot");
+    let mut versions = Vec::new();
+    for port in 1..=40 {
+        let body = json!({"Node": "db", "Address": "192.0.2.1", "Service": {"Service": "db", "Port": port}});
+        oak.request(&oak.token("admin"), "PUT", "/v1/catalog/register", &body.to_string());
+        sleep(2);
+        versions.push(std::fs::read(&path).unwrap());
+    }
+    versions.dedup();
+    assert!((3..=4).contains(&versions.len()), "{} versions in 80 seconds", versions.len());
+    ash.stop();
+    assert!(versions.last() != Some(&std::fs::read(&path).unwrap()), "the stop saves nothing");
 }
 
 /// The crash comes before the server has saved that the last entry of its log is committed.

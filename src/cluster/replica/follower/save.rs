@@ -9,9 +9,9 @@ use crate::replica::file;
 use lictor_io::{atomic_file, mutex::lock, supervisor::Job, task::spawn_blocking};
 
 /// Shortest pause between two writes of a replica that has changed.
-const SAVE_PAUSE_MIN: Duration = Duration::from_secs(3);
+const SAVE_PAUSE_MIN: Duration = Duration::from_secs(30);
 /// The pause is one second for each this many bytes of the replica in memory, so that the load on the disk is bounded.
-const SAVED_BYTES_PER_SEC: u64 = 100_000;
+const SAVED_BYTES_PER_SEC: u64 = 10_000;
 /// Longest pause between two writes of a replica that has changed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// Pause after the replica could not be stored.
