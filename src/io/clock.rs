@@ -17,15 +17,31 @@ pub fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// Waits for the next round of periodic work, for at most `interval`.
+/// The time from which all rounds count.
+static START: LazyLock<Instant> = LazyLock::new(now);
+
+/// A slot in the second level of tokio's timer wheel. A timer that ends within one wakes its thread at the slot's start, too.
+const SLOT: Duration = Duration::from_millis(64);
+
+/// Lets rounds count from now. Call it just before the runtime is built, so that they begin with the slots of its timers.
+pub fn start_rounds() {
+    LazyLock::force(&START);
+}
+
+/// Waits for the next round of periodic work. Rounds are `interval` apart on average, and each is less than 64 ms late.
 ///
 /// All rounds of this process count from one start, so tasks wake together if one interval is a multiple of the other.
 /// Waking up is most of the CPU time of an idle agent.
 pub fn next_round(interval: Duration) -> Sleep {
-    static START: LazyLock<Instant> = LazyLock::new(now);
     // Simulated hosts share a process, but no clock.
     if_simulated!(|_world| time::sleep(interval));
-    time::sleep_until(round_after(*START, now(), interval).into())
+    time::sleep_until(next_round_at(*START, now(), interval).into())
+}
+
+/// Returns the time of the next round, delayed to the start of a slot.
+fn next_round_at(start: Instant, now: Instant, interval: Duration) -> Instant {
+    let round = round_after(start, now, interval);
+    round_after(start, round - Duration::from_nanos(1), SLOT)
 }
 
 /// Returns the first time after `now` that is a multiple of `interval` from `start`.
@@ -82,6 +98,16 @@ mod tests {
                 at(expected),
                 "at {now}"
             );
+        }
+    }
+
+    #[test]
+    fn rounds_begin_with_slots_and_keep_their_rate() {
+        let start = now();
+        let next = |now: &Instant| Some(next_round_at(start, *now, Duration::from_millis(250)));
+        let rounds = std::iter::successors(Some(start), next).map(|round| (round - start).as_millis());
+        for (round, millis) in (0..1000).zip(rounds) {
+            assert!(millis % 64 == 0 && millis - 250 * round < 64, "round {round} at {millis} ms");
         }
     }
 }

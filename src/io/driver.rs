@@ -186,7 +186,10 @@ mod tests {
     async fn periodic_work_waits_for_its_period_even_after_a_failure() {
         let times = starts(driver().every(SLOW), |_| Run::Failed("full".into())).await;
         assert!(times[0] > 0 && times.len() >= 5, "{times:?}");
-        assert!(times.windows(2).all(|pair| pair[1] - pair[0] == SLOW.as_millis()), "{times:?}");
+        assert!(
+            times.windows(2).all(|pair| (pair[1] - pair[0]).abs_diff(SLOW.as_millis()) < 64),
+            "{times:?}"
+        );
     }
 
     #[tokio::test(start_paused = true)]

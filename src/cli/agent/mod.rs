@@ -17,7 +17,6 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::{
     runtime::{Builder, Runtime},
     sync::watch,
-    time::{Interval, MissedTickBehavior, interval},
 };
 
 use self::{
@@ -38,6 +37,7 @@ use lictor_cluster::node::data_dir::DataDir;
 use lictor_config::{Config, Flags, Watch, agent::Reloadable, file_states, load};
 use lictor_consul::data_dir as consul_dir;
 use lictor_io::{
+    clock::{next_round, start_rounds},
     file_watch::{FileStates, FileWatch},
     host::{Signal, Signals},
     net::tls::Loaded,
@@ -82,6 +82,7 @@ fn start_runtime(is_server: bool) -> io::Result<Runtime> {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         builder.worker_threads(cores.div_ceil(2));
     }
+    start_rounds();
     builder.enable_all().build()
 }
 
@@ -441,7 +442,6 @@ struct ConfigFiles {
     /// State of the files when they were read at the start. Empty after the first change.
     loaded: FileStates,
     watch: FileWatch,
-    interval: Interval,
 }
 
 /// Interval at which configuration files are checked. A change is loaded after at most two checks.
@@ -449,15 +449,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ConfigFiles {
     fn new(flags: Flags, loaded: FileStates) -> ConfigFiles {
-        let mut interval = interval(CHECK_INTERVAL);
-        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        ConfigFiles { flags, loaded, watch: FileWatch::default(), interval }
+        ConfigFiles { flags, loaded, watch: FileWatch::default() }
     }
 
     /// Returns once a file has changed. This can be cancelled at any time.
     async fn changed(&mut self) {
         loop {
-            self.interval.tick().await;
+            next_round(CHECK_INTERVAL).await;
             let flags = self.flags.clone();
             // This fails only if the agent stops.
             let Ok(states) = spawn_blocking(move || file_states(&flags)).await else { continue };

@@ -473,7 +473,11 @@ impl Machine {
                 OwnedNotification::MemberUp(id) => self.on_member_up(id, now),
                 OwnedNotification::MemberDown(id) => self.on_member_down(&id, now),
                 OwnedNotification::Rename(_, id) => self.on_member_renamed(id, now),
-                OwnedNotification::Active => self.local.has_peers = true,
+                OwnedNotification::Active => {
+                    self.local.has_peers = true;
+                    // Nothing was pushed while this node was alone.
+                    self.schedule_push(now);
+                }
                 OwnedNotification::Idle | OwnedNotification::Defunct => self.local.has_peers = false,
                 OwnedNotification::Rejoin(_) => {}
             }

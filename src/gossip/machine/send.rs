@@ -102,12 +102,17 @@ impl Machine {
         }
         self.push_scheduled = false;
         self.last_push = Some(now);
-        if !self.broadcasts.is_empty() || self.foca.updates_backlog() > 0 {
+        if self.can_push() {
             self.run_foca(now, |foca, out| foca.gossip(out));
-            if !self.broadcasts.is_empty() || self.foca.updates_backlog() > 0 {
+            if self.can_push() {
                 self.schedule_push(now);
             }
         }
+    }
+
+    /// Returns whether information is queued, and whether a member can receive it.
+    fn can_push(&self) -> bool {
+        self.foca.num_members() > 0 && (!self.broadcasts.is_empty() || self.foca.updates_backlog() > 0)
     }
 
     /// Returns the incarnation in which this node suspects a member, if it does.

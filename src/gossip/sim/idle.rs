@@ -23,6 +23,20 @@ fn idle_traffic_does_not_depend_on_the_pool_size() {
     }
 }
 
+#[test]
+fn lone_member_wakes_once_a_second() {
+    let mut sim = Sim::pool(1, 11, Timing::wan());
+    sim.with(0, |machine, now| machine.set_tags([("port".into(), "8300".into())].into(), now)).unwrap();
+    sim.run(Duration::from_secs(10));
+    let (end, mut wakeups) = (sim.now + Duration::from_secs(60), 0);
+    while sim.now < end {
+        let due = sim.with(0, |machine, _| machine.next_timer()).expect("maintenance has a timer");
+        sim.run(due.saturating_duration_since(sim.now).max(Duration::from_millis(1)));
+        wakeups += 1;
+    }
+    assert!(wakeups <= 75, "{wakeups} wake-ups in a minute");
+}
+
 /// Bytes per second that each member sends in an idle pool.
 fn idle_bytes_per_sec(sim: &mut Sim) -> f64 {
     for node in &mut sim.nodes {
