@@ -20,9 +20,17 @@ pub(super) struct Proofs {
     pub control: Option<Control>,
     /// The results of the current input by the key of the member, so that each record is verified once.
     verified: BTreeMap<u64, (u64, Arc<Tags>, Option<Id>)>,
-    /// The agents that have recently claimed a name without a proof, each with the time of its last attempt.
-    impostors: BTreeMap<(u64, SocketAddr), (Text, i64)>,
+    /// The agents that have recently claimed a name without a proof, by the key of that name and their address.
+    impostors: BTreeMap<(u64, SocketAddr), Impostor>,
     has_changed: bool,
+}
+
+struct Impostor {
+    name: Text,
+    /// Time of its last attempt.
+    at: i64,
+    /// The member that has proved this name. It may have the address that the impostor claims, as after a restore.
+    original: Option<Id>,
 }
 
 /// Time without a further attempt after which an impostor is forgotten. Agents repeat a join every 30 s.
@@ -37,12 +45,12 @@ impl Proofs {
     }
 
     pub fn is_impostor(&self, id: &Id) -> bool {
-        self.impostors.contains_key(&(id.key, id.address))
+        self.impostors.get(&(id.key, id.address)).is_some_and(|impostor| impostor.original != Some(*id))
     }
 
     fn forget(&mut self, is_forgotten: impl Fn(&(u64, SocketAddr), i64) -> bool) {
         let count = self.impostors.len();
-        self.impostors.retain(|key, (_, at)| !is_forgotten(key, *at));
+        self.impostors.retain(|key, impostor| !is_forgotten(key, impostor.at));
         self.has_changed |= self.impostors.len() < count;
     }
 }
@@ -80,7 +88,8 @@ impl Machine {
     /// Returns the names and addresses of the agents that were refused because they have no proof, if they have changed.
     pub fn take_impostors(&mut self) -> Option<Vec<(Text, SocketAddr)>> {
         let has_changed = std::mem::take(&mut self.proofs.has_changed);
-        let all = self.proofs.impostors.iter().map(|((_, address), (name, _))| (name.clone(), *address));
+        let all =
+            self.proofs.impostors.iter().map(|((_, address), impostor)| (impostor.name.clone(), *address));
         has_changed.then(|| all.collect())
     }
 
@@ -139,7 +148,10 @@ impl Machine {
             return true;
         }
         if self.proofs.impostors.len() < IMPOSTORS_MAX || self.proofs.is_impostor(&row.id) {
-            let attempt = (record.name.clone(), self.age(now));
+            // The record is verified again, because the keys may have changed since it was stored.
+            let known = known.map(|known| known.record());
+            let original = known.and_then(|known| self.signer(&known));
+            let attempt = Impostor { name: record.name.clone(), at: self.age(now), original };
             self.proofs.has_changed |=
                 self.proofs.impostors.insert((row.id.key, row.id.address), attempt).is_none();
         }

@@ -340,6 +340,39 @@ mod tests {
         }
     }
 
+    /// Signs with this byte, and accepts only it.
+    struct Secret(u8);
+
+    impl crate::Prover for Secret {
+        fn sign(&self, _: &[u8]) -> Option<Vec<u8>> {
+            Some(vec![self.0])
+        }
+
+        fn verify(&self, _: &str, _: &crate::Tags, _: &[u8], proof: &[u8]) -> bool {
+            proof == [self.0]
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test only needs a start time")]
+    fn impostor_with_the_address_of_a_member_locks_it_out_only_if_its_proof_is_void() {
+        let now = Instant::now();
+        let control = |secret| {
+            let prover = std::sync::Arc::new(Secret(secret));
+            Some(crate::Control { prover, credential: Vec::new(), is_required: true })
+        };
+        for (secret_of_oak, is_locked_out) in [(1, false), (2, true)] {
+            let (mut oak, mut elm) = (machine("oak", 1, now), machine("elm", 2, now));
+            let mut double = elm.table.find_by_name("elm").unwrap().row(0);
+            double.id = Id::new(double.id.key, double.id.address, 99);
+            elm.set_control(control(1), now);
+            oak.set_control(control(secret_of_oak), now);
+            oak.table.insert(elm.table.find_by_name("elm").unwrap().clone());
+            assert!(oak.detect_impostor(&double, now) && oak.proofs.is_impostor(&double.id));
+            assert_eq!(oak.proofs.is_impostor(&elm.me()), is_locked_out);
+        }
+    }
+
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the test only needs a start time")]
     fn ping_goes_to_the_listed_address_until_a_new_one_is_proved() {
