@@ -149,11 +149,15 @@ impl Registrations {
         }
 
         // Write them.
-        let commands: Vec<Command> = writes.iter().map(|write| write.command.clone()).collect();
-        let are_copied = client.map_or_else(|| vec![false; commands.len()], |it| it.expect_writes(&commands));
+        let are_doubtful: Vec<bool> = writes.iter().map(|write| self.was_kept_out(write, entry)).collect();
+        let expected = writes.iter().zip(&are_doubtful).filter(|(_, is_doubtful)| !**is_doubtful);
+        let commands: Vec<Command> = expected.map(|(write, _)| write.command.clone()).collect();
+        let mut are_copied = client.map(|client| client.expect_writes(&commands).into_iter());
         let (mut last_index, mut refused) = (0, BTreeSet::new());
         let mut withdrawn: Vec<Write> = Vec::new();
-        for ((write, causes), is_in_replica) in writes.iter().zip(&causes).zip(are_copied) {
+        for ((write, causes), is_doubtful) in writes.iter().zip(&causes).zip(&are_doubtful) {
+            let is_in_replica =
+                are_copied.as_mut().is_some_and(|all| *is_doubtful || all.next() == Some(true));
             if write.needs_service && refused.contains(&Item::Service(fold(&write.service).into()))
                 || withdrawn.last().is_some_and(|removal| removal.service == write.service)
             {
@@ -221,7 +225,7 @@ impl Registrations {
         sync.was_cut_off = !servers_reachable;
         self.was_cut_off.store(!servers_reachable, Ordering::Relaxed);
         let Some(client) = client else { return outcome };
-        if !refused.is_empty() {
+        if !refused.is_empty() || are_doubtful.contains(&true) {
             let accepted = writes.into_iter().filter(|write| !refused.contains(&write.item()));
             client.correct_writes(
                 entry,
@@ -232,6 +236,14 @@ impl Registrations {
             client.replica().registrations_written(last_index);
         }
         outcome
+    }
+
+    /// Returns whether a write is for an instance that the servers lack, because they have refused it. DNS must not show
+    /// that instance during a further attempt.
+    fn was_kept_out(&self, write: &Write, entry: Option<&NodeEntry>) -> bool {
+        let id = fold(&write.service);
+        let is_missing = entry.is_none_or(|entry| entry.instance(&id).is_none());
+        is_missing && self.state.lock().local.refusals.contains(&Item::Service(id.into()))
     }
 
     /// Returns the state of the catalog with which this agent compares. A client agent first reads its node from a server.

@@ -1,13 +1,16 @@
 //! `lictor services add`, `remove` and `list`, with the token of a host from `lictor init`.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use serde_json::json;
 
 use super::names_in_use::{ask, pair};
 use crate::{
     site::{Program, Site, sleep},
-    support::{Finished, system::Instant},
+    support::{
+        Finished,
+        system::{Instant, thread},
+    },
 };
 use lictor_io::pace::MODERATE;
 
@@ -132,6 +135,11 @@ fn unreachable_or_refused_service_names_its_cause() {
     let _program = listen(&fir, 8080);
     assert_fails(&fir, "add db 8080", &["the servers refuse its registration", "-add-services"]);
     assert!(services(&fir, "list").success().contains("refused by the servers"));
+    // The agent repeats the registration meanwhile.
+    for _ in 0..6000 {
+        assert_eq!(fir.resolve("db.service.consul"), [""; 0]);
+        thread::park_timeout(Duration::from_millis(5));
+    }
     services(&fir, "remove db").success();
     for line in [
         "add ../api 80",
