@@ -141,7 +141,7 @@ impl View {
     ) -> impl Iterator<Item = (&Arc<NodeEntry>, Vec<&Arc<Check>>)> {
         self.catalog.failing_checks_by_node(status).into_iter().filter_map(|(node, mut checks)| {
             checks.retain(|check| self.has_check(check));
-            self.catalog.node(&node).filter(|_| !checks.is_empty()).map(|entry| (entry, checks))
+            if checks.is_empty() { None } else { Some((self.catalog.node(&node)?, checks)) }
         })
     }
 
@@ -235,7 +235,8 @@ mod tests {
         }
         let view = View::new(Arc::new(catalog), None);
         for _ in 0..500 {
-            let (prefix, separator) = (text(0..3), text(0..3));
+            let prefix = text(0..3);
+            let separator = text(0..3);
             let cut = |key: &[u8]| {
                 let mut ends = prefix.len() + separator.len()..=key.len();
                 let end = ends.find(|end| !separator.is_empty() && key[..*end].ends_with(&separator));

@@ -163,7 +163,10 @@ fn put(write: &Write) -> Request {
 }
 
 fn transaction(writes: &[Write]) -> Request {
-    let operation = |Write { key, flags, value, .. }: &Write| json!({"KV": {"Verb": "set", "Key": key, "Flags": flags, "Value": BASE64_STANDARD.encode(value)}});
+    let operation = |write: &Write| {
+        let value = BASE64_STANDARD.encode(&write.value);
+        json!({"KV": {"Verb": "set", "Key": write.key, "Flags": write.flags, "Value": value}})
+    };
     Request::put("/v1/txn").body(Value::from_iter(writes.iter().map(operation)).to_string())
 }
 

@@ -29,7 +29,7 @@ struct Impostor {
     name: Text,
     /// Time of its last attempt.
     at: i64,
-    /// The member that has proved this name. It may have the address that the impostor claims, as after a restore.
+    /// The member that has proved this name. It may have the address that the impostor claims.
     original: Option<Id>,
 }
 

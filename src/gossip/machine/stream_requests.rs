@@ -362,7 +362,8 @@ mod tests {
             Some(crate::Control { prover, credential: Vec::new(), is_required: true })
         };
         for (secret_of_oak, is_locked_out) in [(1, false), (2, true)] {
-            let (mut oak, mut elm) = (machine("oak", 1, now), machine("elm", 2, now));
+            let mut oak = machine("oak", 1, now);
+            let mut elm = machine("elm", 2, now);
             let mut double = elm.table.find_by_name("elm").unwrap().row(0);
             double.id = Id::new(double.id.key, double.id.address, 99);
             elm.set_control(control(1), now);

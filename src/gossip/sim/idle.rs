@@ -28,7 +28,8 @@ fn lone_member_wakes_once_a_second() {
     let mut sim = Sim::pool(1, 11, Timing::wan());
     sim.with(0, |machine, now| machine.set_tags([("port".into(), "8300".into())].into(), now)).unwrap();
     sim.run(Duration::from_secs(10));
-    let (end, mut wakeups) = (sim.now + Duration::from_secs(60), 0);
+    let end = sim.now + Duration::from_secs(60);
+    let mut wakeups = 0;
     while sim.now < end {
         let due = sim.with(0, |machine, _| machine.next_timer()).expect("maintenance has a timer");
         sim.run(due.saturating_duration_since(sim.now).max(Duration::from_millis(1)));
