@@ -164,6 +164,10 @@ impl Registrations {
                 refused.insert(write.item());
                 continue;
             }
+            // The last refusal holds until a server accepts the write.
+            if *is_doubtful {
+                refused.insert(write.item());
+            }
             self.sync_writes.add(1);
             if !servers_reachable {
                 self.sync_failures.add(1);
@@ -174,6 +178,9 @@ impl Registrations {
             self.sync_failures.add((!matches!(reply, Ok(Ok(_)))).into());
             match reply {
                 Ok(Ok(applied)) => {
+                    if *is_doubtful {
+                        refused.remove(&write.item());
+                    }
                     self.written(write, applied.index, sync);
                     self.state.lock().causes.written(causes);
                     last_index = applied.index;

@@ -124,7 +124,7 @@ fn refused_reload_restores_the_file() {
 }
 
 fn unreachable_or_refused_service_names_its_cause() {
-    let oak = Site::joined("oak", &[]);
+    let mut oak = Site::joined("oak", &[]);
     let fir = Site::joined("fir", &[&oak.invite(&["-services=web,api"])]);
     let local = Program::start();
     assert_fails(&fir, &format!("add api {}", local.address.port()), &["listens only on 127.0.0.1"]);
@@ -140,6 +140,13 @@ fn unreachable_or_refused_service_names_its_cause() {
         assert_eq!(fir.resolve("db.service.consul"), [""; 0]);
         thread::park_timeout(Duration::from_millis(5));
     }
+    oak.stop();
+    for _ in 0..40 {
+        sleep(1);
+        assert_eq!(fir.resolve("db.service.consul"), [""; 0], "without servers");
+    }
+    oak.restart();
+    fir.wait_for_name("web.service.consul", &[&oak, &fir]);
     services(&fir, "remove db").success();
     for line in [
         "add ../api 80",
