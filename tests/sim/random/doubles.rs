@@ -99,6 +99,8 @@ pub fn run_image_until_reported(world: &mut World) {
 fn copy_of(world: &World, at: usize) -> Site {
     let host = &world.hosts[at];
     let copy = Site::copy_of("double", &host.folder, host.api.0);
-    fs::remove_file(copy.folder.join("c.hcl")).unwrap();
+    for file in ["c.hcl", "data/address.json"] {
+        fs::remove_file(copy.folder.join(file)).unwrap();
+    }
     copy
 }
