@@ -6,7 +6,7 @@ from .results import Results, Row, number
 
 WIDTH, MARGIN, BARS_LEFT, BARS_WIDTH = 880, 20, 500, 320
 BAR_HEIGHT, LINE_HEIGHT = 16, 22
-# The ratio of the longest bar. Larger ratios differ only in their numbers.
+# Largest ratio that is drawn to scale. Larger ones get a bar of the same length.
 RATIO_MAX = 1.25
 MARKED_RATIOS = (0.5, 1)
 # These colors differ also for readers with color blindness, and are visible on both backgrounds.
@@ -69,7 +69,7 @@ def svg(results: Results) -> str:
     for position, program in enumerate(programs):
         y += LINE_HEIGHT
         shapes += [bar(MARGIN, y - 10, 12, position), text(MARGIN + 20, y, f"{program} ({results.versions[program]})")]
-    # A rate is no cost.
+    # Rates are left out, because a higher one is better.
     rows = [row for row in results.rows if not row.is_detail and not row.unit.startswith("/")]
     for name in dict.fromkeys(row.stage for row in rows):
         drawn, y = stage(name, [row for row in rows if row.stage == name], base, programs, y)

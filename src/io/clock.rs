@@ -20,10 +20,11 @@ pub fn now() -> Instant {
 /// The time from which all rounds count.
 static START: LazyLock<Instant> = LazyLock::new(now);
 
-/// A slot in the second level of tokio's timer wheel. A timer that ends within one wakes its thread at the slot's start, too.
+/// Length of a slot in the second level of tokio's timer wheel. A timer wakes its thread twice, unless it ends at the
+/// start of a slot.
 const SLOT: Duration = Duration::from_millis(64);
 
-/// Lets rounds count from now. Call it just before the runtime is built, so that they begin with the slots of its timers.
+/// Sets the time from which rounds count. Call it just before the runtime is built, so that they align with its timer slots.
 pub fn start_rounds() {
     LazyLock::force(&START);
 }

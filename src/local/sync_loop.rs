@@ -164,7 +164,7 @@ impl Registrations {
                 refused.insert(write.item());
                 continue;
             }
-            // The last refusal holds until a server accepts the write.
+            // The write counts as refused until a server accepts it, even if no server responds.
             if *is_doubtful {
                 refused.insert(write.item());
             }

@@ -135,8 +135,8 @@ pub fn user_name(passwd: &str, uid: u32) -> String {
     name.map_or(uid.clone(), str::to_string)
 }
 
-/// Returns the ID and name of each process that has the socket open, of those with a wanted name that this process may
-/// inspect.
+/// Returns the ID and name of each process that has the socket open. It skips processes with an unwanted name, and
+/// those that this process may not inspect.
 fn processes(inode: u64, is_wanted: impl Fn(&str) -> bool) -> impl Iterator<Item = (u32, String)> {
     all_processes().into_iter().flatten().flatten().filter_map(move |process| {
         let name = process.stat().ok().map(|stat| stat.comm).filter(|name| is_wanted(name))?;

@@ -74,7 +74,7 @@ struct Table {
 /// The rules for one name, and for all names that start with it.
 #[derive(Clone, Debug)]
 struct NameRules {
-    /// Not a `Box`, because an empty one points to no memory, and `memcmp` is many times slower then.
+    /// The name or prefix. It is not a `Box`, because `memcmp` is slow with the dangling pointer of an empty one.
     name: Arc<str>,
     exact: Option<MergedRule>,
     prefix: Option<MergedRule>,

@@ -104,7 +104,7 @@ pub async fn import(client: Client, Import { prefix, data }: Import) -> Outcome 
         let is_small = batch.iter().map(|write| write.value.len()).sum::<usize>() <= BATCH_BYTES_MAX;
         let is_written = is_small && client.ok(transaction(batch).expect_refusal()).await.is_ok();
         for write in batch {
-            // A failed transaction writes nothing. Single requests write the keys up to the one that fails, and name it.
+            // If the transaction has failed, each key gets its own request, so that the error can name the key.
             if !is_written {
                 client
                     .ok(put(write))

@@ -122,7 +122,7 @@ impl Writer {
         self.write_from_pool(&Pool { request, parts: &parts, source }, out, random)
     }
 
-    /// Writes records for the candidates that the sampler has got.
+    /// Writes records for the candidates of a pool. [`Writer::fill`] must have passed them to the sampler.
     fn write_from_pool<'a>(
         &mut self,
         pool: &Pool<'a, '_>,
@@ -205,8 +205,8 @@ impl Writer {
         self.draw_mixed(request, family, first.map(|first| first.instance()), question_end, random)
     }
 
-    /// Draws the instances that follow `first`. The first draw decides the order. The others add enough instances of each
-    /// kind, because the host names may not resolve.
+    /// Draws the instances that follow `first` in the response. It then adds spare ones with addresses and with host names,
+    /// because the host names may not resolve.
     #[cold]
     fn draw_mixed<'a>(
         &mut self,

@@ -25,9 +25,10 @@ pub(super) struct Proofs {
     has_changed: bool,
 }
 
+/// An agent that has claimed a name without a valid proof.
 struct Impostor {
     name: Text,
-    /// Time of its last attempt.
+    /// Time of the last attempt, in milliseconds since the start of this node.
     at: i64,
     /// The member that has proved this name. It may have the address that the impostor claims.
     original: Option<Id>,

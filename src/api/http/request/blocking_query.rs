@@ -480,7 +480,7 @@ const WATCHED_NODES_MAX: usize = 64;
 /// Selects checks in any state.
 pub const ANY: &str = "any";
 
-/// Returns the status that a state selects, unless the state includes passing checks.
+/// Returns the status that `/v1/health/state/STATE` selects. `None` for `any` and `passing`.
 pub fn failing_status(state: &str) -> Option<Status> {
     let status = Status::from(state);
     (state != ANY && status != Status::Passing).then_some(status)
