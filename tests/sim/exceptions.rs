@@ -48,7 +48,6 @@ exceptions! {
     IncomparableHistories: Unavoidable("Servers record changes with their own disks and clocks, which a fault has changed."),
     LeaderSeesFailure: Choice("operate/members.md", "Its check `serfHealth` is critical, so DNS responses leave out its services"),
     HeldBackFailure: Choice("operate/members.md", "The catalog keeps these hosts as healthy, sessions continue"),
-    AvoidanceNeedsMajority: Choice("reference/stale-responses.md", "a dead host can return once most members are suspected"),
     RemovedVoter: Choice("operate/members.md", "The leader removes a failed server from the Raft peers"),
     ExitAfterFailedSync: Choice("reference/membership.md", "The server exits, because it cannot know what its disk has stored"),
     OldStoredReplica: Choice("operate/members.md", "A power failure loses the changes since the replica was last saved"),

@@ -93,17 +93,19 @@ impl Machine {
 
     pub(super) fn review_suspects(&mut self, now: Instant) {
         self.silent_hosts.has_timer = false;
-        let suspected = self.suspected_members();
+        let mut suspected = self.suspected_members();
+        let has_suspected = !suspected.is_empty();
         let sees_majority = 2 * self.table.present().saturating_sub(suspected.len()) > self.table.size();
-        if sees_majority {
-            self.update_suspects(&suspected, now);
-            self.start_rounds(now);
-        } else {
-            // This node may be the one that is cut off.
-            self.silent_hosts.suspects.clear();
+        if !sees_majority {
+            // This node may be the one that is cut off, so it examines no further hosts. Those that it has already found
+            // silent remain so, or a dead host would return to DNS whenever others die with it.
+            let suspects = &self.silent_hosts.suspects;
+            suspected.retain(|(id, _)| suspects.get(&id.key).is_some_and(Suspect::is_silent));
         }
+        self.update_suspects(&suspected, now);
+        self.start_rounds(now);
         self.report_silent_hosts();
-        if !suspected.is_empty() || !self.silent_hosts.suspects.is_empty() {
+        if has_suspected || !self.silent_hosts.suspects.is_empty() {
             self.schedule_review(now + REVIEW_INTERVAL);
         }
     }

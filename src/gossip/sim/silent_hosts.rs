@@ -217,14 +217,43 @@ fn member_checks_at_most_sixteen_hosts_at_once() {
 }
 
 #[test]
-fn member_without_a_majority_avoids_no_host() {
+fn member_without_a_majority_finds_no_host_silent() {
+    let mut sim = pool(9, 7);
+    (5..9).for_each(|member| sim.kill(member));
+    for name in ["node-5", "node-6", "node-7", "node-8"] {
+        sim.time_until("the member fails", 60, |sim| has(name, Status::Failed)(sim.members(0)));
+    }
+    sim.lose_host(HOST);
+    sim.run(Duration::from_secs(20));
+    assert_eq!(reports(&sim, 0).count(), 0);
+}
+
+#[test]
+fn silent_host_remains_so_when_the_majority_is_lost() {
+    for seed in 0..5 {
+        let mut sim = pool(5, seed);
+        isolate_host(&mut sim);
+        sim.time_until("the host is avoided", 4, |sim| share_avoiding(sim) == 1.0);
+        sim.kill(2);
+        sim.kill(3);
+        sim.run(Duration::from_secs(25));
+        for member in 0..2 {
+            let sizes: Vec<usize> = reports(&sim, member).map(|(_, names)| names.len()).collect();
+            assert_eq!(sizes, [1], "seed {seed}, member {member}");
+        }
+    }
+}
+
+#[test]
+fn both_sides_of_a_partition_avoid_no_host_once_it_has_ended() {
     let mut sim = pool(9, 7);
     sim.net.blocked = Box::new(|from, to| (from < 4) != (to < 4));
     sim.run(Duration::from_secs(20));
-    for member in 0..9 {
-        let expected = if member < 4 { 0 } else { 4 };
-        assert_eq!(silent_now(&sim, member).len(), expected, "member {member}");
+    for member in 4..9 {
+        assert_eq!(silent_now(&sim, member).len(), 4, "member {member}");
     }
+    sim.net.blocked = Box::new(|_, _| false);
+    sim.time_until("no host is avoided", 10, |sim| (0..9).all(|member| silent_now(sim, member).is_empty()));
 }
 
 /// Set `LICTOR_GOSSIP_NODES=5000` for the largest supported pool.

@@ -111,7 +111,7 @@ fn is_in_minority(facts: &Facts, at: usize) -> bool {
     2 * running().filter(is_reached).count() <= running().count()
 }
 
-pub fn sees_most_members(facts: &Facts, at: usize) -> bool {
+fn sees_most_members(facts: &Facts, at: usize) -> bool {
     let agent = &facts.hosts[at];
     let seen = facts.reached_members(at).filter(|other| facts.hosts[*other].has_good_network());
     agent.has_good_network() && 2 * seen.count() > facts.agents(&agent.datacenter).count()

@@ -17,7 +17,6 @@ use hickory_proto::op::ResponseCode;
 
 use super::{
     facts::{Facts, Reach, Role},
-    failover::sees_most_members,
     knowledge::{
         asks_servers, can_forward, gossip_obstacle, hears_false_failure, is_one_of_two_survivors, is_wrong,
         report_obstacle, sees, store_obstacle,
@@ -562,14 +561,10 @@ impl Model {
         // An agent without a replica passes on the response of any server, also of one that has just returned with old data.
         let lacks_server = view.lacked_server_at.is_some_and(|time| now < time + SERVER_CHANGE);
         let may_be_older = answer.is_stale && asks_servers(facts, at, datacenter) && lacks_server;
-        // The agent avoids silent hosts until it notices that it sees too few members.
-        let may_stop_avoiding =
-            !answer.is_stale && facts.hosts[at].datacenter == datacenter && !sees_most_members(facts, at);
         let mut excuses = Vec::new();
         for (address, instance) in &mut view.instances {
             let is_present = answer.addresses.contains(address);
-            let may_be_avoided = may_stop_avoiding && !facts.hosts[instance.host].responds;
-            instance.follow_answer(now, is_present, may_be_forwarded, may_be_avoided);
+            instance.follow_answer(now, is_present, may_be_forwarded);
             let host = &facts.hosts[instance.host];
             if is_present == (host.address == *address && host.is_healthy()) {
                 continue;
@@ -627,7 +622,7 @@ impl Model {
 
 impl Instance {
     /// Notes what an answer shows of the agent's knowledge.
-    fn follow_answer(&mut self, now: u64, is_present: bool, may_be_forwarded: bool, may_be_avoided: bool) {
+    fn follow_answer(&mut self, now: u64, is_present: bool, may_be_forwarded: bool) {
         self.is_known |= is_present;
         // An instance that has left the catalog returns only through the servers.
         if has_lasted(self.undisturbed_since, now, LIMIT) {
@@ -643,7 +638,6 @@ impl Instance {
                 (lacks_news && self.has_unseen_start, Exception::OutdatedGossip),
                 (lacks_news && self.was_hidden, Exception::OutdatedGossip),
                 (may_be_forwarded, Exception::NoWorkingServers),
-                (may_be_avoided, Exception::AvoidanceNeedsMajority),
             ]);
             self.is_gone |= self.return_excuse.is_none();
         }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 scenarios![
-    host_that_died_in_an_outage_stays_out_when_the_servers_return: 0..3,
+    host_that_died_in_an_outage_stays_out_when_the_servers_return: 0..6,
     host_that_the_leader_keeps_is_out_until_gossip_finds_it: 0..2,
     server_keeps_its_own_instance_when_it_finds_a_leader: 0..4,
     failure_on_a_host_without_port_8300_reaches_the_others,
