@@ -266,7 +266,8 @@ fn root_moves_stranded_hosts_back_to_production() {
     remove_lost_server(&drill);
     reboot(&mut oak);
     [&ash, &fir].iter().for_each(|host| backup.assert_follows(host, &drill));
-    if seed() % 4 == 3 {
+    let is_rotated = seed() % 4 == 3;
+    if is_rotated {
         super::rotation::rotate(&drill);
     }
 
@@ -284,8 +285,8 @@ fn root_moves_stranded_hosts_back_to_production() {
     }
     fir.agent = None;
     rejoin(&mut fir, &oak);
-    if seed() % 3 == 2 {
-        // Both sets have had the same gossip key, so production knows the drill as a failed member.
+    if seed() % 3 == 2 && !is_rotated {
+        // Both sets still have the same gossip key, so production knows the drill as a failed member.
         oak.run(&["remove", "elm"]).success();
     }
     [&oak, &ash, &fir].iter().for_each(|host| host.wait_for_name(WEB, &[&oak, &ash, &fir]));
