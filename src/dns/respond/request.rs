@@ -268,6 +268,8 @@ pub struct DeferredQuery {
     pub is_of_host: bool,
     /// Whether the query counts as a use of a service.
     pub(crate) is_use: bool,
+    /// Whether the query appears in the statistics and the log of queries.
+    pub(crate) is_counted: bool,
 }
 
 /// Data that a deferred query needs.

@@ -239,6 +239,7 @@ impl Responder {
                             is_of_host,
                             // The kind of a name in an unknown datacenter is known only to a server.
                             is_use: is_use || self.notes_uses && report.kind == QueryKind::Other,
+                            is_counted: true,
                         });
                         return Report { outcome: Outcome::Deferred(deferred), ..report };
                     }

@@ -160,7 +160,9 @@ impl DeferredQueries {
         let (kind, transport) = (query.kind, query.transport);
         let qtype = query.query().map_or(0, |query| query.qtype);
         let stats = &self.shared.stats[transport as usize];
-        let logged = query_log::is_on(stats).then(|| (stats.clone(), query.client.ip, query.packet.clone()));
+        let is_counted = query.is_counted;
+        let is_logged = is_counted && query_log::is_on(stats);
+        let logged = is_logged.then(|| (stats.clone(), query.client.ip, query.packet.clone()));
         let lookups = query.is_use.then(|| stats.lookups.clone()).flatten();
         let used = lookups.and_then(|lookups| Some((lookups, Arc::<[u8]>::from(query.query()?.name))));
         let log = move |response: &[u8], waited| {
@@ -174,11 +176,13 @@ impl DeferredQueries {
         let log_later = log.clone();
         self.start(query, token, out, move |response| {
             let nanos = stopwatch.nanos();
-            counters.deferred_times.record_many(1, nanos);
+            if is_counted {
+                counters.deferred_times.record_many(1, nanos);
+            }
             log_later(&response, Some(Duration::from_nanos(nanos)));
             send(response);
         });
-        if !out.is_empty() {
+        if is_counted && !out.is_empty() {
             self.shared.published.counters.deferred_times.record_many(1, stopwatch.nanos());
             self.shared.count(kind, transport, qtype, out);
             log(out, None);
@@ -272,7 +276,15 @@ impl Shared {
         let mut permit = Some(permit);
         let mut settings = self.published.settings.load_full();
         let DeferredQuery {
-            client, packet, mut waits_for, kind, transport, joins_families, is_of_host, ..
+            client,
+            packet,
+            mut waits_for,
+            kind,
+            transport,
+            joins_families,
+            is_of_host,
+            is_counted,
+            ..
         } = deferred;
         if joins_families {
             Arc::make_mut(&mut settings).joins_families = true;
@@ -356,7 +368,7 @@ impl Shared {
         }
         let stats = &self.stats[transport as usize];
         self.signing.sign(&client, &query, &settings, &self.published, stats, &mut response).await;
-        if hops == 0 {
+        if hops == 0 && is_counted {
             self.count(kind, transport, query.qtype, &response);
         }
         response

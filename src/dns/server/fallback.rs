@@ -144,6 +144,7 @@ mod tests {
         let packet = b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
         let query = DeferredQuery {
             is_use: false,
+            is_counted: true,
             client: Client { transport: Transport::Tcp, ip: [127, 0, 0, 1].into() },
             packet: packet[..].into(),
             waits_for,

@@ -75,10 +75,8 @@ enum Attempt {
 #[derive(Clone, Copy, PartialEq)]
 enum Purpose {
     Client,
-    /// An explanation is counted as a query, but not as a use of the service.
+    /// An operator or a server examines a name. That counts neither as a query nor as a use of the service.
     Explanation,
-    /// A server tests a name that fails at other hosts.
-    Examination,
 }
 
 /// Maximum number of unused responders. Further ones are dropped.
@@ -135,7 +133,7 @@ impl HttpsQueries {
         let name = name.in_domain(&self.published.settings.load().domain);
         Box::pin(async move {
             let mut query = ExplainedQuery::new(&name, "SRV", [127, 0, 0, 1].into()).ok()?;
-            query.response = self.respond_for(&query.packet, &query.client, None, Purpose::Examination).await;
+            query.response = self.respond_for(&query.packet, &query.client, None, Purpose::Explanation).await;
             Some(self.explain(None, query, || reader.clone()).await)
         })
     }
@@ -290,10 +288,13 @@ impl HttpsQueries {
         out: &mut Vec<u8>,
     ) -> Attempt {
         let stopwatch = Stopwatch::start();
-        let is_counted = purpose != Purpose::Examination;
-        let unused = if is_counted { lock(&self.responders).pop() } else { Some(Responder::unsigned()) };
-        let mut responder = unused.unwrap_or_else(|| Responder::with_stats(self.stats.clone(), false));
-        responder.notes_uses = purpose == Purpose::Client;
+        let is_counted = purpose == Purpose::Client;
+        let responder = if is_counted {
+            let unused = lock(&self.responders).pop();
+            unused.unwrap_or_else(|| Responder::with_stats(self.stats.clone(), false))
+        } else {
+            Responder::new(fastrand::u64(..))
+        };
         let snapshot = self.published.load();
         let (view, forwarding) = match token {
             None => (snapshot.view(), self.deferred_queries.forwarding()),
@@ -307,7 +308,8 @@ impl HttpsQueries {
         let attempt = match responder.respond(&view, client, message, out) {
             Outcome::NoResponse => Attempt::NoResponse,
             Outcome::Answered => Attempt::Answered,
-            Outcome::Deferred(deferred) => {
+            Outcome::Deferred(mut deferred) => {
+                deferred.is_counted = is_counted;
                 let time_limit = deferred.total_timeout(&view.settings.recursion) + DEFERRED_MARGIN;
                 let (sender, receiver) = oneshot::channel();
                 let send = move |response| drop(sender.send(response));
