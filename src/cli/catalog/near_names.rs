@@ -30,6 +30,21 @@ pub async fn warn_of_typos(client: &Client, names: &[&str]) {
     }
 }
 
+/// Warns of each name that no service has. It is silent if no service is visible, because the token may hide them all.
+pub async fn warn_of_unknown(client: &Client, names: &[&str]) {
+    let services = service_names(client).await;
+    if services.iter().all(|service| service == "consul") {
+        return;
+    }
+    for name in names.iter().filter(|name| !services.iter().any(|service| service == *name)) {
+        let advice = match nearest(name, services.iter().map(String::as_str)) {
+            Some(near) => format!("did you mean {near}?"),
+            None => "check the name, unless the service comes later or your token may not read it".into(),
+        };
+        print_error(format_args!("Warning: no service {name:?} is registered; {advice}"));
+    }
+}
+
 /// Says where the instances are that a user may have meant by an ID that the agent of `own_node` does not have.
 pub async fn locate(client: &Client, own_node: &str, id: &str) -> Option<String> {
     let service = service_of(client, id).await?;

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use crate::{
-    catalog::near_names::warn_of_typos,
+    catalog::near_names::{warn_of_typos, warn_of_unknown},
     client::{Client, WithServers},
     failure::{Failure, Outcome, ResultExt},
     flags::{Pair, parse_pair},
@@ -179,7 +179,8 @@ async fn write(client: &Client, body: &Value, may_replace: bool) -> Outcome {
         _ => named(Request::put(EXACT), source, destination),
     };
     client.ok(request.body(body.to_string())).await.context(&failed)?;
-    warn_of_typos(client, &[source, destination]).await;
+    let names = Vec::from_iter([source, destination].into_iter().filter(|name| *name != WILDCARD));
+    warn_of_unknown(client, &names).await;
     let effect = if text("Action").is_empty() { "permissions" } else { text("Action") };
     let verb = if former.is_some() { "Updated" } else { "Created" };
     print_line(format_args!("{verb}: {source} => {destination} ({effect})"))
