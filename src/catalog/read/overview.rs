@@ -133,15 +133,9 @@ impl<'a> Overview<'a> {
 }
 
 impl ListRange<'_> {
-    /// Returns this part of a list of instances, the worst first. The search also finds addresses and tags.
+    /// Returns this part of a list of instances, the worst first.
     pub fn of_instances<'a>(&self, all: &[&'a Arc<Instance>]) -> ListPart<&'a Arc<Instance>> {
-        let matches = |instance: &&Arc<Instance>| {
-            let (service, node) = (&instance.service, &instance.node);
-            let address = if service.address.is_empty() { &node.address } else { &service.address };
-            let mut texts =
-                [&service.id, &service.name, &node.name, address].into_iter().chain(&*service.tags);
-            self.search.is_empty() || texts.any(|text| fold(text).contains(self.search))
-        };
+        let matches = |instance: &&Arc<Instance>| self.search.is_empty() || is_found(instance, self.search);
         let mut found: Vec<&Arc<Instance>> = all.iter().copied().filter(matches).collect();
         found.sort_by_cached_key(|instance| Reverse(instance.health_without_role()));
         let failing = all.iter().filter(|instance| instance.health_without_role() != Health::Passing).count();
@@ -155,6 +149,19 @@ impl<T> ListPart<T> {
         let ListPart { items, total, failing, matching } = self;
         ListPart { items: items.into_iter().filter_map(change).collect(), total, failing, matching }
     }
+}
+
+/// Returns whether a name, a tag or the address with its port contains the text. `tag:v1` finds only that whole tag.
+fn is_found(instance: &Instance, search: &str) -> bool {
+    let service = &instance.service;
+    if let Some(wanted) = search.strip_prefix("tag:") {
+        return service.tags.iter().any(|tag| fold(tag) == wanted.trim_start());
+    }
+    let host = if service.address.is_empty() { &instance.node.address } else { &service.address };
+    let port = service.port;
+    let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    let mut texts = [&service.id, &service.name, &instance.node.name].into_iter().chain(&*service.tags);
+    fold(&address).contains(search) || texts.any(|text| fold(text).contains(search))
 }
 
 /// Selects a part of the names: first the failing ones, then all others. `failing` is sorted and has only names from
