@@ -30,6 +30,9 @@ pub struct Overview<N = NodeSummary> {
 pub struct Maintenance {
     pub checks: List<FailingCheck>,
     pub services: Vec<ServiceInMaintenance>,
+    /// Number of services that would be healthy without maintenance mode.
+    #[serde(default)]
+    pub planned: usize,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -97,6 +100,9 @@ pub struct Counts {
     pub instances: usize,
     pub passing: usize,
     pub critical: usize,
+    /// The critical instances that are in maintenance mode.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub maintenance: usize,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -122,16 +128,31 @@ pub struct FailingCheck {
     pub service_id: String,
 }
 
+impl Maintenance {
+    /// Returns `planned`. During an upgrade, a server sends only the list of services, which may be incomplete.
+    pub fn count_planned(&self) -> usize {
+        let is_planned = |service: &&ServiceInMaintenance| {
+            !service.numbers.has_failure() && !service.sidecars.has_failure()
+        };
+        self.planned.max(self.services.iter().filter(is_planned).count())
+    }
+}
+
 impl HealthNumbers {
     pub fn new(counts: HealthCounts, maintenance: usize) -> HealthNumbers {
         let HealthCounts { passing, warning, critical, .. } = counts;
         HealthNumbers { instances: counts.total(), passing, warning, critical, maintenance }
     }
+
+    /// Returns whether an instance neither passes nor is in maintenance mode.
+    pub fn has_failure(&self) -> bool {
+        self.passing + self.maintenance < self.instances
+    }
 }
 
 impl From<HealthNumbers> for Counts {
-    fn from(HealthNumbers { instances, passing, critical, .. }: HealthNumbers) -> Counts {
-        Counts { instances, passing, critical }
+    fn from(HealthNumbers { instances, passing, critical, maintenance, .. }: HealthNumbers) -> Counts {
+        Counts { instances, passing, critical, maintenance }
     }
 }
 

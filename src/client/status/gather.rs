@@ -8,7 +8,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use tokio::time::sleep;
 
 use super::{member::Member, problem::Problem, servers::is_cut_off, versions::Pool};
-use crate::routes::{CheckHistory, CheckList, List, NameOutage, Overview, ServiceSummary};
+use crate::routes::{CheckHistory, CheckList, NameOutage, Overview};
 use lictor_cluster::problems::{Code, Kind};
 
 /// The routes of an agent, as one caller sees them.
@@ -49,8 +49,8 @@ pub struct Fetched<T> {
 #[derive(Default)]
 pub struct Facts {
     pub(super) overview: Overview,
-    /// The services, with the sidecars folded into them.
-    pub(super) folded: List<ServiceSummary>,
+    /// The overview with the sidecars folded into their services, in which maintenance mode is no failure.
+    pub(super) folded: Overview,
     pub(super) history: Vec<CheckHistory>,
     pub(super) name_outages: Vec<NameOutage>,
     pub(super) pool: Pool,
@@ -122,7 +122,7 @@ pub async fn gather<S: Source>(source: &S, limit: usize) -> Result<Facts, Gather
     let (facts, ()) = tokio::try_join!(read_present(source, limit).map(Ok), has_datacenter)?;
     let mut facts = facts.map_err(GatherError::Unreadable)?;
     let parameters = history_parameters(&facts);
-    if !facts.folded.items.is_empty() && !is_cut_off(&facts.pool.members, facts.leader.as_deref()) {
+    if !facts.folded.services.items.is_empty() && !is_cut_off(&facts.pool.members, facts.leader.as_deref()) {
         let list = source.get::<CheckList>("/v1/health/history/checks", &parameters, HISTORY_TIMEOUT).await;
         facts.history = list.map(|list| list.value.checks).unwrap_or_default();
     }
@@ -134,7 +134,7 @@ async fn read_present<S: Source>(source: &S, limit: usize) -> Result<Facts, S::E
     let items = limit.to_string();
     // With `stale`, a client agent answers from its replica if no server responds.
     let plain = [("stale", ""), ("limit", &items)];
-    let folding = [("stale", ""), ("limit", &items), ("fold", "")];
+    let folding = [("stale", ""), ("limit", &items), ("fold", ""), ("maintenance", "")];
     let (
         overview,
         folded,
@@ -172,7 +172,7 @@ async fn read_present<S: Source>(source: &S, limit: usize) -> Result<Facts, S::E
     };
     Ok(Facts {
         overview: overview?.value,
-        folded: folded?.value.services,
+        folded: folded?.value,
         history: Vec::new(),
         name_outages: names.map(|names| names.value).unwrap_or_default(),
         pool: pool?,
@@ -239,7 +239,7 @@ fn not_known(owner: &str, reason: &str) -> Vec<Problem> {
 /// Returns the parameters that select the history of the listed services, the worst first.
 fn history_parameters(facts: &Facts) -> Vec<(&'static str, &str)> {
     let mut parameters = Vec::new();
-    for service in facts.folded.items.iter().chain(&facts.overview.services.items) {
+    for service in facts.folded.services.items.iter().chain(&facts.overview.services.items) {
         for name in [&service.name].into_iter().chain(&service.sidecar_names) {
             let parameter = ("service", name.as_str());
             if parameters.len() < HISTORIES_MAX && !parameters.contains(&parameter) {

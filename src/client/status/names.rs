@@ -12,12 +12,15 @@ const LISTED_MAX: usize = 50;
 /// Maximum number of reasons for one service. Further ones are left out.
 const REASONS_MAX: usize = 5;
 
-/// Marks the services of these outages as down, and lists the worst services first.
-pub fn mark_down(services: &mut List<ServiceHealth>, outages: &[NameOutage], limit: usize) {
+/// Marks the services of these outages as down, and lists the worst services first. Returns how many of them had only
+/// been in maintenance mode.
+pub fn mark_down(services: &mut List<ServiceHealth>, outages: &[NameOutage], limit: usize) -> usize {
+    let mut formerly_planned = 0;
     for outage in outages.iter().filter(|outage| !outage.is_old) {
         let at = find_or_add(services, outage);
         let service = &mut services.items[at];
-        services.failing += usize::from(service.condition == Condition::Healthy);
+        services.failing += usize::from(!service.is_failing());
+        formerly_planned += usize::from(std::mem::take(&mut service.is_planned));
         service.is_brief = outage.is_brief && (service.is_brief || service.condition != Condition::Down);
         service.condition = Condition::Down;
         service.unanswered_since = service.unanswered_since.into_iter().chain(outage.since).min();
@@ -25,8 +28,9 @@ pub fn mark_down(services: &mut List<ServiceHealth>, outages: &[NameOutage], lim
             service.reasons.push(outage.reason.clone());
         }
     }
-    services.items.sort_by_key(|service| service.condition);
+    services.items.sort_by_key(|service| (!service.is_failing(), service.condition));
     services.items.truncate(limit);
+    formerly_planned
 }
 
 /// Returns a note for each name that has had no answer for over a day.
@@ -53,7 +57,12 @@ fn find_or_add(services: &mut List<ServiceHealth>, outage: &NameOutage) -> usize
     if let Some(at) = services.items.iter().position(|service| service.name.eq_ignore_ascii_case(&name)) {
         return at;
     }
-    let counts = Counts { instances: outage.instances, passing: outage.passing, critical: outage.critical };
+    let counts = Counts {
+        instances: outage.instances,
+        passing: outage.passing,
+        critical: outage.critical,
+        maintenance: 0,
+    };
     // A service with instances is counted already.
     if counts.instances == 0 {
         services.total += 1;

@@ -1,11 +1,11 @@
 //! Decides whether a service is down or degraded, and since when.
 
-use std::{cmp::Reverse, slice};
+use std::{cmp::Reverse, collections::BTreeSet, slice};
 
 use serde::{Deserialize, Serialize};
 
-use crate::routes::{CheckHistory, Counts, ServiceSummary, Time};
-use lictor_catalog::Level;
+use crate::routes::{CheckHistory, Counts, HealthNumbers, ServiceSummary, Time};
+use lictor_catalog::{HOST_SHUTDOWN, Level, is_maintenance_id};
 
 /// The health of a service together with its sidecars.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -13,10 +13,13 @@ use lictor_catalog::Level;
 pub struct ServiceHealth {
     pub name: String,
     pub condition: Condition,
+    /// Whether maintenance mode is the only reason for the condition.
+    #[serde(rename = "Planned", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_planned: bool,
     pub counts: Counts,
     pub sidecars: Counts,
     /// The last check to take an instance out if the service is down, and otherwise the first that failed.
-    /// `None` if no server knows one.
+    /// Instances in maintenance mode count only if no other one fails. `None` if no server knows such a check.
     pub cause: Option<CheckHistory>,
     /// Sentences that say why the service is down, apart from its checks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -44,19 +47,29 @@ pub enum Condition {
     Healthy,
 }
 
+/// The instances in maintenance mode, each as its node and its ID.
+pub(super) struct InMaintenance<'a>(BTreeSet<(&'a str, &'a str)>);
+
 impl ServiceHealth {
-    pub(super) fn new(service: &ServiceSummary, history: &[CheckHistory]) -> ServiceHealth {
-        let counts = Counts::from(service.numbers);
-        let sidecars = Counts::from(service.sidecars.unwrap_or_default());
-        let condition = Condition::of(counts).min(Condition::of(sidecars));
-        let names = if Condition::of(counts) == condition {
-            slice::from_ref(&service.name)
-        } else {
-            &service.sidecar_names
-        };
+    pub(super) fn new(
+        service: &ServiceSummary,
+        history: &[CheckHistory],
+        in_maintenance: &InMaintenance<'_>,
+    ) -> ServiceHealth {
+        let own = service.numbers;
+        let sidecars = service.sidecars.unwrap_or_default();
+        let condition = Condition::of(own.into()).min(Condition::of(sidecars.into()));
+        let is_planned = condition != Condition::Healthy && !own.has_failure() && !sidecars.has_failure();
+
+        // The cause is among the instances or among the sidecars, whichever are worse.
+        let rank = |numbers: HealthNumbers| (!numbers.has_failure(), Condition::of(numbers.into()));
+        let names =
+            if rank(own) <= rank(sidecars) { slice::from_ref(&service.name) } else { &service.sidecar_names };
+        let is_excused = |check: &CheckHistory| !is_planned && in_maintenance.contains(check);
         let failing = history.iter().filter(|check| {
             check.status != Level::Passing
                 && names.iter().any(|name| name.eq_ignore_ascii_case(&check.service))
+                && !is_excused(check)
         });
         let cause = match condition {
             Condition::Down => last_instance_to_fail(failing),
@@ -67,11 +80,34 @@ impl ServiceHealth {
         ServiceHealth {
             name: service.name.clone(),
             condition,
-            counts,
-            sidecars,
+            is_planned,
+            counts: own.into(),
+            sidecars: sidecars.into(),
             cause,
             ..ServiceHealth::default()
         }
+    }
+
+    /// Returns whether the service is down or degraded, and not only because of maintenance mode.
+    pub fn is_failing(&self) -> bool {
+        self.condition != Condition::Healthy && !self.is_planned
+    }
+}
+
+impl<'a> InMaintenance<'a> {
+    pub fn new(history: &'a [CheckHistory]) -> Self {
+        let enabling = history.iter().filter(|check| {
+            check.status == Level::Critical
+                && is_maintenance_id(&check.check)
+                && *check.check != *HOST_SHUTDOWN
+        });
+        InMaintenance(enabling.map(|check| (&*check.node, &*check.instance)).collect())
+    }
+
+    /// Returns whether a check belongs to one of the instances, or to its sidecar.
+    fn contains(&self, check: &CheckHistory) -> bool {
+        let owner = check.instance.strip_suffix("-sidecar-proxy");
+        owner.into_iter().chain([&*check.instance]).any(|id| self.0.contains(&(&*check.node, id)))
     }
 }
 

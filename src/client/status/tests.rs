@@ -114,7 +114,7 @@ fn service_is_down_since_its_last_instance_failed_and_degraded_since_the_first()
     let status = judge(|facts| {
         let sidecars = Some(HealthNumbers { instances: 1, critical: 1, ..HealthNumbers::default() });
         let api = ServiceSummary { sidecars, sidecar_names: vec!["proxy".into()], ..service("api", 1, 0) };
-        facts.folded.items = vec![service("web", 4, 2), service("db", 0, 2), api];
+        facts.folded.services.items = vec![service("web", 4, 2), service("db", 0, 2), api];
         let failures = [
             ("web", "ash", 2),
             ("web", "elm", 1),
@@ -133,4 +133,66 @@ fn service_is_down_since_its_last_instance_failed_and_degraded_since_the_first()
         Vec::from_iter(found),
         [("db", Condition::Down, 4), ("api", Condition::Down, 6), ("web", Condition::Degraded, 1)]
     );
+}
+
+#[test]
+fn maintenance_neither_hides_a_failure_nor_is_its_cause() {
+    let service = |name: &str, critical, maintenance| ServiceSummary {
+        name: name.into(),
+        numbers: HealthNumbers { instances: 3, passing: 3 - critical, critical, maintenance, warning: 0 },
+        ..ServiceSummary::default()
+    };
+    let change = |(service, node, id, time): (&str, &str, &str, i64)| CheckHistory {
+        service: service.into(),
+        node: node.into(),
+        check: id.into(),
+        status: Level::Critical,
+        since: Time(time),
+        ..CheckHistory::default()
+    };
+    let check = |id: &str| FailingCheck { id: id.into(), ..FailingCheck::default() };
+    let status = judge(|facts| {
+        facts.folded.services.items = vec![service("old", 3, 3), service("web", 2, 1)];
+        facts.history = [
+            ("old", "ash", "_node_maintenance", 1),
+            ("web", "ash", "_node_maintenance", 1),
+            ("web", "ash", "stopped", 2),
+            ("web", "elm", "http", 3),
+        ]
+        .map(change)
+        .into();
+        facts.overview.checks.failing = 3;
+        facts.overview.checks.items = vec![check("_node_maintenance"), check("stopped")];
+        facts.folded.checks.failing = 1;
+        facts.folded.checks.items = vec![check("http")];
+    });
+    let services = status.service_health.items.iter();
+    let found =
+        services.map(|service| (&*service.name, service.is_planned, service.cause.as_ref().unwrap().since.0));
+    assert_eq!(Vec::from_iter(found), [("web", false, 3), ("old", true, 1)]);
+    assert_eq!(
+        Vec::from_iter(status.checks.items.iter().map(|check| &check.id)),
+        ["http", "_node_maintenance"]
+    );
+    assert!(!status.fails_only_by_maintenance);
+
+    let planned = judge(|facts| facts.overview.checks.failing = 1);
+    assert!(planned.verdict == Failing && planned.fails_only_by_maintenance);
+    assert!(!judge(|facts| facts.leader = None).fails_only_by_maintenance);
+}
+
+#[test]
+fn services_in_maintenance_are_counted_if_a_server_only_lists_them() {
+    let numbers = |maintenance| json!({"Instances": 2, "Passing": 0, "Warning": 0, "Critical": 2, "Maintenance": maintenance});
+    let services = [2, 1].map(|maintenance| {
+        let mut service = numbers(maintenance);
+        service["Name"] = "web".into();
+        service["Sidecars"] = numbers(2);
+        service
+    });
+    let checks = json!({"Total": 0, "Failing": 0, "Matching": 0, "Items": []});
+    let status = judge(|facts| {
+        facts.folded.maintenance = from_value(json!({"Checks": checks, "Services": services})).unwrap()
+    });
+    assert_eq!(status.services_in_maintenance, 1);
 }

@@ -1,5 +1,7 @@
 //! Turns the facts about a datacenter into its status. It does no I/O.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -9,7 +11,7 @@ use super::{
     names, overload,
     problem::Problem,
     servers::{self, Server},
-    services::ServiceHealth,
+    services::{InMaintenance, ServiceHealth},
     versions::{AgentVersions, VersionCount, VersionScope},
 };
 use crate::routes::{CheckHistory, FailingCheck, List, NodeSummary, ServiceSummary};
@@ -25,9 +27,15 @@ pub struct Status {
     /// Whether the verdict fails only because of the `Reasons` of services. `lictor status -wait` ignores those.
     #[serde(rename = "OnlyNamesFail", default, skip_serializing_if = "std::ops::Not::not")]
     pub fails_only_by_names: bool,
+    /// Whether the verdict fails only because of maintenance mode.
+    #[serde(rename = "OnlyMaintenance", default, skip_serializing_if = "std::ops::Not::not")]
+    pub fails_only_by_maintenance: bool,
     pub datacenter: String,
     /// The services, the worst first. Sidecars count as a part of their service.
     pub service_health: List<ServiceHealth>,
+    /// Number of services that would be healthy without maintenance mode. They do not count as failing.
+    #[serde(default)]
+    pub services_in_maintenance: usize,
     /// Problems and notes. An overload comes first, and then those of the agent.
     pub problems: Vec<Problem>,
     /// Name of the leader, or its address if the token may not read the name. Empty if the agent knows of no leader.
@@ -93,10 +101,14 @@ impl Status {
         }
 
         // Describe the services.
-        let items = Vec::from_iter(folded.items.iter().map(|service| ServiceHealth::new(service, &history)));
-        let List { total, failing, matching, .. } = folded;
+        let in_maintenance = InMaintenance::new(&history);
+        let List { total, failing, matching, items } = folded.services;
+        let items =
+            items.iter().map(|service| ServiceHealth::new(service, &history, &in_maintenance)).collect();
         let mut service_health = List { total, failing, matching, items };
-        names::mark_down(&mut service_health, &facts.name_outages, facts.limit.max(ITEMS));
+        let planned = folded.maintenance.map_or(0, |maintenance| maintenance.count_planned());
+        let formerly_planned =
+            names::mark_down(&mut service_health, &facts.name_outages, facts.limit.max(ITEMS));
         let names_fail = facts.name_outages.iter().any(|outage| !outage.is_old);
 
         // Decide. A failed agent is a fault of lictor, although the catalog shows it as a check.
@@ -111,8 +123,9 @@ impl Status {
                     && !problem.is(Kind::RoleHolders)
                     && problem.code != Code::NotificationFailed.row().name
             });
-        let anything_fails =
-            lictor_fails || overview.checks.failing > 0 || problems.iter().any(Problem::is_fault);
+        let has_fault = lictor_fails || problems.iter().any(Problem::is_fault);
+        let anything_fails = has_fault || overview.checks.failing > 0;
+        let has_failure = has_fault || names_fail || folded.checks.failing > 0;
         let is_incomplete = problems.iter().any(|problem| problem.is(Kind::Unknown));
         let otherwise = if is_incomplete { OverallStatus::Unknown } else { OverallStatus::Healthy };
 
@@ -120,8 +133,10 @@ impl Status {
             verdict: if anything_fails || names_fail { OverallStatus::Failing } else { otherwise },
             lictor_verdict: if lictor_fails { OverallStatus::Failing } else { otherwise },
             fails_only_by_names: names_fail && !anything_fails,
+            fails_only_by_maintenance: anything_fails && !has_failure && !is_incomplete,
             datacenter: overview.datacenter,
             service_health,
+            services_in_maintenance: planned.saturating_sub(formerly_planned),
             problems,
             leader,
             is_cut_off,
@@ -133,9 +148,14 @@ impl Status {
             instances: overview.instances,
             services: overview.services,
             nodes: overview.nodes,
-            checks: overview.checks,
+            checks: failures_first(overview.checks, folded.checks.items),
             history,
         }
+    }
+
+    /// Returns the number of services that fail or are in maintenance mode.
+    pub fn unhealthy_services(&self) -> usize {
+        self.service_health.failing + self.services_in_maintenance
     }
 
     /// Returns whether each server is known to vote, unless it is a read replica.
@@ -147,6 +167,16 @@ impl Status {
     pub fn lists_leader(&self) -> bool {
         self.servers.iter().any(|server| server.node == self.leader)
     }
+}
+
+/// Puts the checks that maintenance mode does not explain first, so that the limit of the list does not hide them.
+fn failures_first(all: List<FailingCheck>, mut failures: Vec<FailingCheck>) -> List<FailingCheck> {
+    let length = all.items.len();
+    let id_of = |check: &FailingCheck| (check.node.clone(), check.id.clone());
+    let listed = BTreeSet::from_iter(failures.iter().map(id_of));
+    failures.extend(all.items.into_iter().filter(|check| !listed.contains(&id_of(check))));
+    failures.truncate(length);
+    List { items: failures, ..all }
 }
 
 /// Returns whether an agent has failed. Gossip has no members of another datacenter, so its checks decide. If some of them

@@ -47,6 +47,7 @@ fn failing_services(status: &Status, layout: Layout, now: Time) -> String {
     let mut rows = vec![["Status", "Service", "Healthy", "History (UTC)"].map(String::from)];
     for service in &status.service_health.items {
         let condition = match service.condition {
+            _ if service.is_planned => "maintenance",
             Condition::Down => "DOWN",
             Condition::Degraded => "degraded",
             Condition::Healthy => continue,
@@ -60,7 +61,13 @@ fn failing_services(status: &Status, layout: Layout, now: Time) -> String {
         });
         rows.push([condition.into(), service.name.clone(), health(service), since]);
     }
-    list(&rows, status.service_health.failing, "failing services", layout)
+    let lists_all_failing = rows.len() > status.service_health.failing;
+    let rest = match (status.services_in_maintenance, lists_all_failing) {
+        (0, _) => "failing services",
+        (_, true) => "services in maintenance",
+        (_, false) => "services that fail or are in maintenance",
+    };
+    list(&rows, status.unhealthy_services(), rest, layout)
 }
 
 fn reasons(status: &Status, layout: Layout) -> String {
@@ -72,23 +79,25 @@ fn reasons(status: &Status, layout: Layout) -> String {
 }
 
 fn healthy_services(status: &Status, layout: Layout, now: Time) -> String {
-    let List { total, failing, items, .. } = &status.service_health;
+    let List { total, items, .. } = &status.service_health;
     let mut rows = vec![["Service", "Healthy"].map(String::from)];
     for service in items.iter().filter(|service| service.condition == Condition::Healthy) {
         let flapping = history::summary(&status.history, service, now).map(|text| format!(", {text}"));
         rows.push([service.name.clone(), health(service) + &flapping.unwrap_or_default()]);
     }
-    list(&rows, total.saturating_sub(*failing), "services", layout)
+    list(&rows, total.saturating_sub(status.unhealthy_services()), "services", layout)
 }
 
 /// Returns a text such as `3 of 5, sidecars 0 of 5`. Only a passing instance is healthy.
 fn health(service: &ServiceHealth) -> String {
-    let share = |Counts { instances, passing, critical }| match instances
-        .saturating_sub(passing)
-        .saturating_sub(critical)
-    {
-        0 => format!("{passing} of {instances}"),
-        warnings => format!("{passing} of {instances}, {}", count(warnings, "warning")),
+    let share = |Counts { instances, passing, critical, maintenance }| {
+        let warnings = instances.saturating_sub(passing + critical);
+        let mut parts = vec![format!("{passing} of {instances}")];
+        parts.extend((warnings > 0).then(|| count(warnings, "warning")));
+        parts.extend(
+            (maintenance > 0 && !service.is_planned).then(|| format!("{maintenance} in maintenance")),
+        );
+        parts.join(", ")
     };
     match Condition::of(service.sidecars) {
         Condition::Healthy => share(service.counts),
@@ -154,7 +163,7 @@ fn summary(status: &Status) -> Vec<(&'static str, String)> {
         lines.push(("Read replicas", count_alive(&replicas) + &failed(&replicas)));
     }
     lines.push(("Nodes", healthy(status.nodes.failing, status.nodes.total)));
-    lines.push(("Services", healthy(status.service_health.failing, status.service_health.total)));
+    lines.push(("Services", healthy(status.unhealthy_services(), status.service_health.total)));
     let reporting = &status.reporting_nodes;
     if !reporting.is_empty() {
         let names = reporting[..reporting.len().min(NAMES_MAX)].join(", ");
@@ -202,7 +211,7 @@ mod tests {
     #[test]
     fn outage_is_shown_by_urgency_and_fits_a_terminal() {
         let service = |(name, passing, critical): (&str, usize, usize)| {
-            let counts = Counts { instances: passing + critical, passing, critical };
+            let counts = Counts { instances: passing + critical, passing, critical, maintenance: 0 };
             ServiceHealth {
                 name: name.into(),
                 condition: Condition::of(counts),

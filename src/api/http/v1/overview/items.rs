@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::{
     node_list::{NodeRow, Role, server_port, version_of},
     planned,
-    service_list::{Row, Selection, ServiceList},
+    service_list::{Selection, ServiceList},
 };
 use lictor_catalog::{
     Check, Health, HealthCounts, ListPart, NodeEntry, ServiceEntry, Status, View, output_or_reason,
@@ -141,27 +141,26 @@ pub fn add_folded(
     maintenance: Option<ListPart<&Arc<Check>>>,
 ) {
     let services = ServiceList::new(view);
-    let numbers = |row: &Row<'_>| HealthNumbers::new(row.counts, row.maintenance);
-    let sidecars = |row: &Row<'_>| HealthNumbers::new(row.sidecar_counts, row.sidecar_maintenance);
     let mut selected = services.select(selection);
     if let Some(checks) = maintenance {
         let affected = services.rows().iter().filter(|row| row.maintenance + row.sidecar_maintenance > 0);
-        selected.failing -= affected.clone().filter(|row| !row.has_failure()).count();
+        let planned = affected.clone().filter(|row| row.is_planned()).count();
+        selected.failing -= planned;
         let affected = affected.take(ITEMS_MAX).map(|row| ServiceInMaintenance {
             name: row.service.name().to_string(),
-            numbers: numbers(row),
-            sidecars: sidecars(row),
+            numbers: row.numbers(),
+            sidecars: row.sidecar_numbers(),
         });
         overview.maintenance =
-            Some(Maintenance { checks: list(checks, failing_check), services: affected.collect() });
+            Some(Maintenance { checks: list(checks, failing_check), services: affected.collect(), planned });
     }
     overview.services = list(selected, |row| {
         let names_max = if row.sidecar_counts.is_failing() { ITEMS } else { 0 };
         ServiceSummary {
             name: row.service.name().to_string(),
             tags: texts(row.tags(selection, TAGS_MAX)),
-            numbers: numbers(row),
-            sidecars: Some(sidecars(row)),
+            numbers: row.numbers(),
+            sidecars: Some(row.sidecar_numbers()),
             sidecar_names: texts(row.sidecars.iter().take(names_max).map(|sidecar| sidecar.name())),
             sources: Some(texts(services.sources(slice::from_ref(row)))),
         }

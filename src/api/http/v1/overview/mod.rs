@@ -115,7 +115,15 @@ fn selection<'a>(
         Some("warning") => &[Condition::Degraded],
         Some("critical") => &[Condition::Down],
         Some("failing") => &[Condition::Degraded, Condition::Down],
-        Some(other) => return Err(invalid("health", other, "passing, warning, critical or failing")),
+        Some("maintenance") => &[Condition::Degraded, Condition::Down],
+        Some(other) => {
+            return Err(invalid("health", other, "passing, warning, critical, failing or maintenance"));
+        }
+    };
+    let is_planned = match call.query.get("health") {
+        Some("maintenance") => Some(true),
+        Some(_) if call.query.has("maintenance") => Some(false),
+        _ => None,
     };
     let order = match call.query.get("sort") {
         None | Some("health") => Order::Health,
@@ -123,7 +131,7 @@ fn selection<'a>(
         Some("instances") => Order::Instances,
         Some(other) => return Err(invalid("sort", other, "health, name or instances")),
     };
-    Ok(Selection { range, tag, source: call.query.get("source"), conditions, order })
+    Ok(Selection { range, tag, source: call.query.get("source"), conditions, is_planned, order })
 }
 
 /// Reads the parameters that select the nodes with details.
@@ -205,7 +213,7 @@ fn write_instances(
 }
 
 fn search_text(call: &Call) -> String {
-    fold(call.query.get("search").unwrap_or_default()).into_owned()
+    fold(call.query.get("search").unwrap_or_default().trim()).into_owned()
 }
 
 /// Returns the requested part of a list. The parameter `from` has the number of items before it.

@@ -10,7 +10,7 @@ use super::planned::is_in_maintenance;
 use lictor_catalog::{
     Authorization, HealthCounts, Instance, ListPart, ListRange, Service, ServiceEntry, Text, View, fold,
 };
-use lictor_client::{routes::Counts, status::Condition};
+use lictor_client::{routes::HealthNumbers, status::Condition};
 
 /// Maximum number of sources that the list of services offers as filters. Further ones are left out.
 const SOURCES_MAX: usize = 20;
@@ -28,12 +28,15 @@ pub struct Selection<'a> {
     pub source: Option<&'a str>,
     /// The conditions of which a service must have one.
     pub conditions: &'a [Condition],
+    /// Whether maintenance mode must be the only reason for the condition, or must not be. `None` selects both.
+    pub is_planned: Option<bool>,
     pub order: Order,
 }
 
 #[derive(Clone, Copy)]
 pub enum Order {
-    /// The largest share of critical instances first, then that of all instances that do not pass.
+    /// The largest share of critical instances first, then that of all instances that do not pass. Failures come
+    /// before maintenance.
     Health,
     Name,
     /// The largest number of instances first.
@@ -109,7 +112,8 @@ impl<'a> ServiceList<'a> {
         let mut found: Vec<&Row<'a>> = self.rows.iter().filter(|row| self.matches(row, selection)).collect();
         // The sorts are stable, so equal rows remain sorted by name.
         match selection.order {
-            Order::Health => found.sort_by(|a, b| b.compare_failures(a)),
+            Order::Health => found
+                .sort_by(|a, b| b.has_failure().cmp(&a.has_failure()).then_with(|| b.compare_failures(a))),
             Order::Name => {}
             Order::Instances => found.sort_by_key(|row| Reverse(row.counts.total())),
         }
@@ -145,6 +149,7 @@ impl<'a> ServiceList<'a> {
         let has_name = || row.sidecars.iter().chain([&row.service]).any(|it| it.key().contains(search));
         let has_source = |wanted| self.instances(row.service).any(|it| source_of(&it.service) == wanted);
         selection.conditions.contains(&row.condition())
+            && selection.is_planned.is_none_or(|wanted| wanted == row.is_planned())
             && (has_name() || has_tag(&|tag| tag.contains(search)))
             && selection.tag.is_none_or(|wanted| has_tag(&|tag| tag == wanted))
             && selection.source.is_none_or(has_source)
@@ -177,9 +182,21 @@ impl<'a> Row<'a> {
     }
 
     /// Returns whether an instance or a sidecar neither passes nor is in maintenance.
-    pub fn has_failure(&self) -> bool {
-        self.counts.passing + self.maintenance < self.counts.total()
-            || self.sidecar_counts.passing + self.sidecar_maintenance < self.sidecar_counts.total()
+    fn has_failure(&self) -> bool {
+        self.numbers().has_failure() || self.sidecar_numbers().has_failure()
+    }
+
+    /// Returns whether maintenance mode is the only reason why the service is not healthy.
+    pub fn is_planned(&self) -> bool {
+        self.maintenance + self.sidecar_maintenance > 0 && !self.has_failure()
+    }
+
+    pub fn numbers(&self) -> HealthNumbers {
+        HealthNumbers::new(self.counts, self.maintenance)
+    }
+
+    pub fn sidecar_numbers(&self) -> HealthNumbers {
+        HealthNumbers::new(self.sidecar_counts, self.sidecar_maintenance)
     }
 
     fn add_sidecars(&mut self, proxy: &Row<'a>) {
@@ -192,14 +209,7 @@ impl<'a> Row<'a> {
     }
 
     fn condition(&self) -> Condition {
-        let of = |counts: &HealthCounts| {
-            Condition::of(Counts {
-                instances: counts.total(),
-                passing: counts.passing,
-                critical: counts.critical,
-            })
-        };
-        of(&self.counts).min(of(&self.sidecar_counts))
+        Condition::of(self.numbers().into()).min(Condition::of(self.sidecar_numbers().into()))
     }
 
     /// Compares the shares of critical instances or sidecars, and then the shares of those that do not pass.

@@ -116,7 +116,7 @@ impl Observation {
 
     fn add_services(&mut self, status: &Status, catalog: &Catalog) {
         let services = &status.service_health;
-        if services.failing > services.items.len() {
+        if status.unhealthy_services() > services.items.len() {
             self.truncated.push(Group::Degraded);
             if services.items.iter().all(|service| service.condition == Condition::Down) {
                 self.truncated.push(Group::Down);

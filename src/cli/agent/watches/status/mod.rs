@@ -80,10 +80,10 @@ async fn read_status(client: &Client) -> Result<Status, ClientError> {
     let request = || Request::get("/v1/agent/status").deadline(READ_TIMEOUT);
     let status: Status = client.read(request()).await?;
     let Status { service_health: services, nodes, .. } = &status;
-    if services.failing <= services.items.len() && nodes.failing <= nodes.items.len() {
+    if status.unhealthy_services() <= services.items.len() && nodes.failing <= nodes.items.len() {
         return Ok(status);
     }
-    client.read(request().with("limit", services.failing.max(nodes.failing).to_string())).await
+    client.read(request().with("limit", status.unhealthy_services().max(nodes.failing).to_string())).await
 }
 
 /// Returns the function with which the agent sends a test message through its status watches.
