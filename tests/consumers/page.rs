@@ -42,7 +42,7 @@ fn wait_for_focus(page: &Page, id: &str) {
     page.run(&format!("await page.waitForFunction(() => document.activeElement.id === '{id}')"));
 }
 
-fn report(agent: &Agent, status: &str, output: &str) {
+pub(crate) fn report(agent: &Agent, status: &str, output: &str) {
     let body = json!({"Status": status, "Output": output}).to_string();
     assert_eq!(agent.request("PUT", "/v1/agent/check/update/queue", &body).0, 200);
 }
@@ -198,7 +198,7 @@ fn views_work_for_another_datacenter() {
     // The query starts a replica.
     north.wait_for_answers("elm.node.south.consul", RecordType::A, &[&format!("A {}", south.address)]);
     let Some(page) = open(&north, "?view=datacenters") else { return };
-    for text in ["1 failing check", "Round trip", "s old"] {
+    for text in ["1 service down or degraded", "Round trip", "s old"] {
         wait_for_element(&page, &format!("section[aria-label=south] >> text={text}"));
     }
     page.run("await page.click('nav >> text=Nodes')");
@@ -213,7 +213,8 @@ fn views_work_for_another_datacenter() {
     assert_eq!(page.run("return await page.isVisible('table[aria-label=Nodes]')"), false);
     page.run("page.release(); await page.click('table[aria-label=Nodes] >> text=elm')");
     let text = page.wait_for_text("elm.node.south.consul");
-    assert!(!text.contains("maintenance"), "it is the node of another agent: {text}");
+    assert!(!text.contains("Start maintenance"), "it is the node of another agent: {text}");
+    page.wait_for_text("run this on elm: sudo lictor maint -service=db -enable");
     page.wait_for_text("db was registered on elm");
     page.run(
         "await page.click('nav >> text=Keys'); await page.click('text=New key');
@@ -221,6 +222,30 @@ fn views_work_for_another_datacenter() {
     );
     page.wait_for_text("Created a.");
     assert_eq!([&north, &south].map(|agent| agent.request("GET", "/v1/kv/a", "").0), [404, 200]);
+
+    // The explained name follows the datacenter.
+    page.run("await page.goto(new URL('?name=web.service.consul', page.url()).href)");
+    for (datacenter, name, text) in [
+        ("south", "web.service.south.consul", "This name does not exist."),
+        ("north", "web.service.consul", "The response has all 3 instances."),
+    ] {
+        page.run(&format!("await page.selectOption('[aria-label=Datacenter]', '{datacenter}')"));
+        page.wait_for_text(text);
+        assert_eq!(page.run("return await page.inputValue('#name')"), name);
+    }
+
+    // A dialog writes to its own datacenter, even after Back.
+    page.run(
+        "await page.click('nav >> text=Intentions');
+        await page.selectOption('[aria-label=Datacenter]', 'south');
+        await page.click('text=New intention');
+        await page.fill('[name=source]', '*'); await page.fill('[name=destination]', 'db');
+        await page.goBack(); await page.waitForURL(/view=intentions$/);
+        await page.waitForSelector('dialog .alert', { state: 'detached' });
+        await page.click('dialog button.primary')",
+    );
+    page.wait_for_text("Created the intention * → db.");
+    assert_eq!(page.run("return await page.inputValue('[aria-label=Datacenter]')"), "south");
     assert_no_errors(&page);
 }
 
@@ -338,7 +363,7 @@ fn service_has_details_names_and_a_timeline() {
     wait_for_element(&page, ".track[aria-label*=day][aria-label$=critical]");
     wait_for_element(&page, ".track[aria-label*=week][aria-label$=critical]");
     page.wait_for_text("critical since ");
-    page.wait_for_text(" % in DNS");
+    page.wait_for_text(" % passing");
     wait_for_recorded_failure(&agent);
     report(&agent, "passing", "");
     wait_for_element(&page, ".track[aria-label$=\"critical, then passing\"]");

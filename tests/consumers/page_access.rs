@@ -19,7 +19,7 @@ pub(crate) fn click(page: &Page, row: &str, text: &str) {
 }
 
 /// Fills in the open dialog, and confirms it. A field without a text is the label of a checkbox.
-fn submit(page: &Page, fields: &[(&str, &str)]) {
+pub(crate) fn submit(page: &Page, fields: &[(&str, &str)]) {
     page.run(&format!(
         "const dialog = page.locator('dialog');
         for (const [name, text] of {}) {{
@@ -49,7 +49,7 @@ fn check(page: &Page, service: &str) -> String {
 }
 
 /// Returns the secret that the page shows, and hides it. Checks that it is nowhere in the browser then.
-fn take_secret(page: &Page) -> String {
+pub(crate) fn take_secret(page: &Page) -> String {
     let secret = page.run("return await page.innerText('#secret pre')");
     assert_accessible(page);
     click(page, "", "Hide");

@@ -13,15 +13,15 @@ use crate::{
     },
 };
 
-fn click(page: &Page, button: &str) {
+pub(crate) fn click(page: &Page, button: &str) {
     page.run(&format!("await page.getByRole('button', {{ name: '{button}', exact: true }}).last().click()"));
 }
 
-fn fill(page: &Page, selector: &str, text: &str) {
+pub(crate) fn fill(page: &Page, selector: &str, text: &str) {
     page.run(&format!("await page.fill('{selector}', {})", json!(text)));
 }
 
-fn value(agent: &Agent, key: &str) -> Vec<u8> {
+pub(crate) fn value(agent: &Agent, key: &str) -> Vec<u8> {
     agent.request_bytes("GET", &format!("/v1/kv/{key}?raw"), b"").1
 }
 
@@ -145,6 +145,8 @@ fn intentions_are_created_edited_and_deleted() {
         fill(&page, "[name=source]", "web");
         fill(&page, "[name=destination]", "db");
         page.run("await page.selectOption('[name=Action]', 'deny')");
+        page.run("await page.waitForSelector('#services [value=web]', { state: 'attached' })");
+        page.run("await page.check('text=Create the intention anyway')");
         click(&page, "Create");
         page.wait_for_text(message);
     }
@@ -155,7 +157,7 @@ fn intentions_are_created_edited_and_deleted() {
     agent.put_ok("/v1/config", r#"{"Kind":"service-defaults","Name":"db","Protocol":"http"}"#);
     agent.put_ok(path, &json!({"Permissions": rules}).to_string());
     click(&page, "Save");
-    page.wait_for_text("Another client has changed this intention.");
+    page.wait_for_text("Nothing was done, because another client has changed this intention.");
     click(&page, "Cancel");
     page.wait_for_text("1 rule for requests");
     click(&page, "Edit");

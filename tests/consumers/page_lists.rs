@@ -8,14 +8,14 @@ use crate::{
 };
 
 /// Registers an instance on the node `ash`, with a check that has this status.
-fn register(agent: &Agent, id: &str, status: &str, mut service: Value) {
+pub(crate) fn register(agent: &Agent, id: &str, status: &str, mut service: Value) {
     service["ID"] = id.into();
     let check = json!({"CheckID": id, "ServiceID": id, "Status": status});
     let body = json!({"Node": "ash", "Address": "10.0.0.9", "Service": service, "Check": check});
     agent.put_ok("/v1/catalog/register", &body.to_string());
 }
 
-fn sidecar(name: &str) -> Value {
+pub(crate) fn sidecar(name: &str) -> Value {
     let proxy = json!({"DestinationServiceName": name});
     json!({"Service": format!("{name}-sidecar-proxy"), "Kind": "connect-proxy", "Port": 1, "Proxy": proxy})
 }

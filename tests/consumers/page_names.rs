@@ -99,8 +99,9 @@ fn ports_stay_whole_and_long_ids_recede() {
     }
 
     // The node and the address come first, and the ID has one line.
+    let since = page.run("return await page.innerText('.since:has-text(\"critical since\")')");
     let rows = [
-        format!("✕ {WORKER} 10.120.133.203:{PORT} {}", id_of(0)),
+        format!("✕ {WORKER} 10.120.133.203:{PORT} {} {}", id_of(0), since.as_str().unwrap()),
         format!("✓ {WORKER} [fd00:1234:5678:9abc:def0:1234:5678:9abc]:{PORT} canary {}", id_of(1)),
         format!("✓ {WORKER} 10.120.133.204:{PORT} {}", id_of(2)),
     ];

@@ -99,7 +99,7 @@ fn read_only_link_shows_each_view_and_offers_no_changes() {
         ("key=motd", "5 bytes"),
         ("view=intentions", "There are no intentions."),
         ("view=config", "There are no config entries."),
-        ("view=datacenters", "No check fails."),
+        ("view=datacenters", "Healthy: nothing fails"),
         ("view=access", "Initial Management Token"),
         ("view=access&list=policies", "invited-hosts"),
         ("view=nodes&list=hosts", "any service"),

@@ -275,7 +275,7 @@ fn global_writes_warn_while_a_datacenter_waits() {
         &["dc2 now copies the data of dc1"],
     );
     wait_for_state(&oak, |state| state["Waiting"] == json!([]));
-    assert_eq!(oak.run(&["intention", "create", "web", "pay"]).stderr, "");
+    assert_eq!(oak.run(&["intention", "create", "*", "*"]).stderr, "");
 }
 
 /// Follows "Recover a lost datacenter" in `docs/operate/recovery.md`.

@@ -12,6 +12,12 @@ const RETRY_MIN = 1_000;
 const RETRY_MAX = 30_000;
 /** Longest time for a response, in ms. */
 const TIMEOUT = 30_000;
+/** Time without a response after which the data of the previous one is marked as old, in ms. */
+const LATE_TIME = 3_500;
+/** Time without any response after which the agent counts as lost, in ms. A busy one may delay single requests longer. */
+const SILENCE_TIME = 8_000;
+/** Time between two loads in a hidden tab, of the data that its title shows, in ms. */
+const HIDDEN_PAUSE = 30_000;
 /** Timeout of a read that only decides which view is shown, in ms. */
 const PROBE_TIMEOUT = 5_000;
 /** Time between two loads without an event, in ms. Keys, outputs of checks and other datacenters cause no events. */
@@ -68,6 +74,13 @@ function failure(message, status, kind) {
   return Object.assign(new Error(message), { status, kind: kind ?? undefined });
 }
 
+/** Time of the last response of the agent. */
+let responded = Date.now();
+
+/** Returns whether the agent has stopped responding. @param {Loaded<unknown>} loaded a read that needs no server */
+export const isLost = ({ error, isLate }) =>
+  Boolean(error && !error.status) || (Boolean(isLate) && Date.now() - responded > SILENCE_TIME);
+
 /** @param {string} path @param {RequestInit} options */
 async function request(path, options, token = sessionStorage.getItem(TOKEN)) {
   // A redirect would lead to another key.
@@ -81,11 +94,12 @@ async function request(path, options, token = sessionStorage.getItem(TOKEN)) {
   if (response.type === "opaqueredirect")
     throw failure("the request was redirected; a name must not contain // or /../", 301);
   const text = await response.text();
+  responded = Date.now();
   // A proxy may respond with an HTML page.
   const reason = text.startsWith("<") ? "" : text.trim();
   const kind = response.headers.get("X-Lictor-Error");
   if (!response.ok) throw failure(reason || `the response has the status ${response.status}`, response.status, kind);
-  return { data: text ? JSON.parse(text) : null, text, headers: response.headers };
+  return { data: text ? JSON.parse(text) : null, text, headers: response.headers, time: responded };
 }
 
 /** Time of the last write. */
@@ -156,41 +170,52 @@ export async function write(method, path, parameters, body) {
 }
 
 const reloads = new EventTarget();
-const reloadAll = () => reloads.dispatchEvent(new Event("reload"));
+/** Loads all data of the page again. */
+export const reloadAll = () => reloads.dispatchEvent(new Event("reload"));
 
 /**
  * Loads `path` now, after each event or write, and every `pause` ms while the page is visible. After a failure, the old
- * data remains, unless it is deleted or forbidden now. With `keepsOld`, the data of the previous path remains until that
- * of the new path arrives.
+ * data remains, unless the agent has rejected the request. With `keepsOld`, the data of the previous path remains until
+ * that of the new path arrives. With `whileHidden`, the loads continue in a hidden tab, but less often.
  * @param {string | undefined} path
  * @returns {Loaded<any>}
  */
-export function useData(path, { keepsOld = false, pause = POLL_PAUSE } = {}) {
+export function useData(path, { keepsOld = false, pause = POLL_PAUSE, whileHidden = false } = {}) {
   const [state, setState] = useState(/** @type {Loaded<any> & { path?: string }} */ ({}));
   useEffect(() => {
     if (!path) return;
     const stop = new AbortController();
-    poll(path, pause, stop.signal, (result) => {
-      const isGone = [403, 404].includes(result.error?.status ?? 0);
-      setState((old) => ({ ...(result.error && !isGone && old.path === path && old), ...result, path }));
+    poll(path, { pause, whileHidden }, stop.signal, (result) => {
+      const isFinal = "data" in result || [400, 403, 404].includes(result.error?.status ?? 0);
+      setState((old) => {
+        if (isFinal || (old.path !== path && !keepsOld)) return { ...result, path };
+        return { ...old, ...result, path, isOfOtherQuery: old.isOfOtherQuery || old.path !== path };
+      });
     });
     return () => stop.abort();
   }, [path, pause]);
   return keepsOld || state.path === path ? state : {};
 }
 
-/** @param {string} path @param {number} pause @param {AbortSignal} stop @param {(result: Loaded<any>) => void} receive */
-async function poll(path, pause, stop, receive) {
+/**
+ * @param {string} path
+ * @param {{ pause: number, whileHidden: boolean }} options
+ * @param {AbortSignal} stop
+ * @param {(result: Loaded<any>) => void} receive
+ */
+async function poll(path, { pause, whileHidden }, stop, receive) {
   let wake = () => {};
   reloads.addEventListener("reload", () => wake(), { signal: stop });
   while (!stop.aborted) {
     const woken = new Promise((resolve) => (wake = () => resolve(null)));
     const start = performance.now();
+    const timer = setTimeout(() => receive({ isLate: true }), LATE_TIME);
     const result = await get(path, stop).catch((error) => ({ error }));
+    clearTimeout(timer);
     // The response may lack a write that ended in the meantime.
     if (!stop.aborted && written <= start) receive(result);
     await Promise.race([woken, sleep(pause)]);
-    await untilVisible();
+    await untilVisible(whileHidden ? HIDDEN_PAUSE : undefined);
   }
 }
 
@@ -236,10 +261,13 @@ async function follow(stop, setState) {
 /** @param {number} ms */
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
-const untilVisible = () =>
+/** Waits until the tab is visible, or for at most `timeout` ms. @param {number} [timeout] */
+const untilVisible = (timeout) =>
   new Promise((resolve) => {
-    if (!document.hidden) resolve(null);
-    else document.addEventListener("visibilitychange", resolve, { once: true });
+    if (!document.hidden) return resolve(null);
+    const signal = timeout ? AbortSignal.timeout(timeout) : undefined;
+    document.addEventListener("visibilitychange", resolve, { once: true, signal });
+    if (timeout) setTimeout(resolve, timeout);
   });
 
 /** Stops the waiting request when the tab is hidden. */

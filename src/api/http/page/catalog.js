@@ -19,7 +19,7 @@ import {
   statusOf,
 } from "./parts.js";
 import { TagSummary } from "./tags.js";
-import { Link, ServiceLink, view } from "./url.js";
+import { Link, ServiceLink, searchText, view } from "./url.js";
 import { useOutages } from "./users.js";
 
 /** Prefix of a search for a whole tag. */
@@ -27,9 +27,10 @@ const TAG = "tag:";
 
 const HEALTHS = {
   "": "Any health",
-  failing: "Not healthy",
+  failing: "Down or degraded",
   critical: "Down",
   warning: "Degraded",
+  maintenance: "In maintenance",
   passing: "Healthy",
 };
 const ORDERS = { "": "Worst first", name: "By name", instances: "Largest first" };
@@ -41,9 +42,10 @@ const ORDERS = { "": "Worst first", name: "By name", instances: "Largest first" 
  */
 
 export function Services() {
-  const { search = "", health, source, sort } = view();
+  const { health, source, sort } = view();
+  const search = searchText();
   const wanted = search.startsWith(TAG) ? { tag: search.slice(TAG.length).trim() } : { search };
-  const parameters = { fold: "", ...wanted, health, source, sort, services_from: firstRow(), limit: ROWS };
+  const parameters = { fold: "", maintenance: "", ...wanted, health, source, sort, services_from: firstRow(), limit: ROWS };
   /** @type {Loaded<ServiceList>} */
   const loaded = useData(pathOf("/v1/catalog/overview", parameters), { keepsOld: true });
   const outagesOf = useOutages();
@@ -87,7 +89,7 @@ function serviceRow(service, findsTags, lacksAnswer) {
   const notes = Sources.filter((source) => source !== "direct");
   if (sidecars && !isFailing) notes.push(count(sidecars.Instances, "sidecar"));
   if (lacksAnswer) notes.push("a name in use has no answer");
-  const search = (view().search ?? "").toLowerCase();
+  const search = searchText();
   const isWanted = (/** @type {string} */ tag) =>
     search.startsWith(TAG) ? tag.toLowerCase() === search.slice(TAG.length).trim() : search !== "" && tag.toLowerCase().includes(search);
   const link = (/** @type {import("./tags.js").TagItem} */ { text, tags }, /** @type {string} */ label) => {
@@ -98,7 +100,7 @@ function serviceRow(service, findsTags, lacksAnswer) {
     lacksAnswer ? html`<${Mark} status="critical" label="down" />` : html`<${HealthMark} counts=${service} sidecars=${sidecars} />`,
     html`<${ServiceLink} name=${Name} /> <span class="note">${notes.join(", ")}</span>`,
     Tags.length > 0 && html`<${TagSummary} tags=${Tags} isWanted=${isWanted} link=${findsTags ? link : undefined} />`,
-    html`<${HealthBar} counts=${service} />
+    html`<${HealthBar} counts=${service} isDown=${lacksAnswer || (sidecars && statusOf(sidecars) === "critical")} />
       ${isFailing && html`<div class="sidecars ${statusOf(sidecars)}">sidecars: ${healthText(sidecars)}</div>`}`,
   ];
 }

@@ -1,8 +1,9 @@
 // What all changes share: the dialog that asks first, the report of a failure, and the message after a success.
 
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
-import { usePlace } from "./api.js";
+import { Agent, usePlace } from "./api.js";
 import { reasonOf } from "./parts.js";
+import { navigate, view } from "./url.js";
 
 /** Time for which a message is shown, in ms. */
 const MESSAGE_TIME = 5_000;
@@ -12,7 +13,7 @@ const SLOW_TIME = 1_000;
 
 const messages = new EventTarget();
 
-/** Shows a short message, which screen readers also read. @param {string} text */
+/** Shows a short message, which screen readers also read. An empty one removes the last. @param {string} text */
 export const announce = (text) => messages.dispatchEvent(new CustomEvent("message", { detail: text }));
 
 export function Messages() {
@@ -34,6 +35,7 @@ export function useChange() {
   /** @param {() => Promise<unknown>} change */
   const run = async (change) => {
     if (isBusy) return;
+    announce("");
     setState({ isBusy: true, reason: "" });
     const timer = setTimeout(() => setSlow(true), SLOW_TIME);
     const reason = await change().then(() => "", reasonOf);
@@ -58,41 +60,103 @@ export function useChange() {
  * @property {Content} children text and fields of the dialog
  */
 
+/**
+ * A dialog keeps what it showed when it was opened, so that the user confirms exactly that. `place` is the view that opened it.
+ * @typedef {ChangeProperties & { agent: AgentOverview, place: Query }} OpenedChange
+ */
+
+const dialogs = new EventTarget();
+
 /** A button that opens a dialog for a change. It is missing if the page is read-only. @param {ChangeProperties} properties */
 export function Change(properties) {
-  // The dialog keeps what it showed when it was opened, so that the user confirms exactly that.
-  const [opened, setOpened] = useState(/** @type {ChangeProperties | null} */ (null));
-  if (usePlace().agent.PageReadOnly) return null;
+  const { agent } = usePlace();
+  if (agent.PageReadOnly) return null;
   const { label, title, kind } = properties;
-  return html`
-    <button type="button" class=${kind} title=${title} onClick=${() => setOpened(properties)}>${label}</button>
-    ${opened && html`<${Dialog} ...${opened} onClose=${() => setOpened(null)} />`}
-  `;
+  const open = () => {
+    announce("");
+    dialogs.dispatchEvent(new CustomEvent("open", { detail: { ...properties, agent, place: { dc: null, ...view() } } }));
+  };
+  return html`<button type="button" class=${kind} title=${title} onClick=${open}>${label}</button>`;
 }
 
-/** @param {ChangeProperties & { onClose: () => void }} properties */
-function Dialog({ title, action, kind, run, children, onClose }) {
+/** The open dialog. It is outside the views, so that it keeps its text if its row, its view or the token goes away. */
+export function Dialogs() {
+  const [opened, setOpened] = useState(/** @type {OpenedChange | null} */ (null));
+  useLayoutEffect(() => {
+    dialogs.addEventListener("open", (event) => setOpened(/** @type {CustomEvent} */ (event).detail));
+  }, []);
+  if (!opened) return null;
+  // The browser reports the end of a dialog a little later, when the next one may be open already.
+  const close = () => setOpened((current) => (current === opened ? null : current));
+  return html`<${Agent.Provider} key=${opened} value=${opened.agent}><${Dialog} ...${opened} onClose=${close} /><//>`;
+}
+
+/** The form for signing in is behind the dialog. @param {Failure} error @returns {never} */
+function adviseToCopy(error) {
+  if (error.kind !== "unknown-token") throw error;
+  throw new Error(`${reasonOf(error)} Copy your text before you close this dialog to sign in again.`);
+}
+
+/** @param {OpenedChange & { onClose: () => void }} properties */
+function Dialog({ title, action, kind, run, children, place, onClose }) {
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
   const change = useChange();
+  const [isEdited, setEdited] = useState(false);
   useLayoutEffect(() => dialog.current?.showModal(), []);
+  useEffect(() => {
+    if (!isEdited) return;
+    const ask = (/** @type {Event} */ event) => event.preventDefault();
+    addEventListener("beforeunload", ask);
+    return () => removeEventListener("beforeunload", ask);
+  }, [isEdited]);
+  useLayoutEffect(() => {
+    if (!change.isBusy) return;
+    // The view must still be there for the result, which may be a secret that is shown only once.
+    const stay = (/** @type {Event} */ event) => event.isTrusted && navigate(place);
+    addEventListener("popstate", stay);
+    return () => removeEventListener("popstate", stay);
+  }, [change.isBusy]);
+  // Escape discards no text, and the dialog waits for the result of its change.
+  const ignoresEscape = isEdited || change.isBusy;
   const submit = (/** @type {FormEvent} */ event) => {
     event.preventDefault();
     const fields = Object.fromEntries([...new FormData(event.target)].map(([name, value]) => [name, String(value)]));
+    // The user may have gone back to another view, or to another datacenter.
+    navigate(place);
     change.run(async () => {
-      announce(await run(fields));
+      announce(await run(fields).catch(adviseToCopy));
       dialog.current?.close();
       // The button of a deleted item disappears.
       if (kind === "danger") document.getElementById("title")?.focus({ preventScroll: true });
     });
   };
-  return html`<dialog ref=${dialog} aria-label=${title} onClose=${onClose}>
-    <form onSubmit=${submit}>
+  return html`<dialog ref=${dialog} aria-label=${title} closedby=${ignoresEscape ? "none" : "closerequest"}
+    onCancel=${(/** @type {Event} */ event) => ignoresEscape && event.preventDefault()} onClose=${onClose}>
+    <form onSubmit=${submit} onInput=${() => setEdited(true)}>
       <h2>${title}</h2>
       ${children} ${change.report}
       <div class="buttons">
-        <button type="button" onClick=${() => dialog.current?.close()}>Cancel</button>
+        <button type="button" aria-disabled=${change.isBusy} onClick=${() => change.isBusy || dialog.current?.close()}>Cancel</button>
         <button class="primary ${kind}" aria-disabled=${change.isBusy}>${action}</button>
       </div>
     </form>
   </dialog>`;
 }
+
+/**
+ * Says in a dialog that another client has changed or deleted its object. The user can agree to replace that version,
+ * which the field `replaced` then names.
+ * @param {{ kind: string, version: string, isDeleted?: boolean, children?: Content }} properties
+ */
+export const Conflict = ({ kind, version, isDeleted, children }) =>
+  html`<div key=${version} class="alert" role="group" aria-label="Conflict">
+    <p role="alert"><strong>Another client has ${isDeleted ? "deleted" : "changed"} this ${kind}.</strong></p>
+    ${children}
+    <label class="choice">
+      <input type="checkbox" name="replaced" value=${version} /> ${isDeleted ? "Create it again" : "Replace it with my version"}
+    </label>
+  </div>`;
+
+/** The field `Description`, which keeps line breaks. @param {{ text?: string }} properties */
+export const DescriptionField = ({ text = "" }) =>
+  html`<label>Description <textarea name="Description" rows="2" autocomplete="off" defaultValue=${text} /></label>`;

@@ -2,11 +2,14 @@
 
 import { html } from "./vendor/preact.js";
 import { pathOf, useData, usePlace } from "./api.js";
-import { Facts, Mark, Title, count, number, reasonOf, useHiding } from "./parts.js";
+import { Facts, Mark, Outdated, Title, number, reasonOf, useHiding } from "./parts.js";
 import { Link } from "./url.js";
+import { useSummary } from "./verdict.js";
 
 /** The error of a network coordinate before its first measurement. */
 const ERROR_UNMEASURED = 1.5;
+/** Time between two loads of the status of each datacenter, in ms. */
+const STATUS_PAUSE = 15_000;
 
 /** Returns the names of all datacenters. Those that this agent knows remain while no server responds. */
 export function useDatacenters() {
@@ -65,7 +68,9 @@ function Datacenter({ name, distance }) {
   /** @type {Loaded<Overview>} */
   const overview = useData(pathOf("/v1/catalog/overview", { dc, fold: "", maintenance: "", limit: 0 }));
   const isFiltered = useHiding(overview) !== "no";
-  const [status, text] = health(overview, isFiltered);
+  /** @type {Loaded<DatacenterStatus>} */
+  const status = useData(pathOf("/v1/agent/status", { dc }), { pause: STATUS_PAUSE });
+  const summary = useSummary(status);
   const data = overview.error ? undefined : overview.data;
   const visible = (/** @type {number} */ total) => (isFiltered && total === 0 ? "none visible" : number(total));
   const size = (/** @type {Part<unknown>} */ { Total, Failing }) =>
@@ -85,18 +90,10 @@ function Datacenter({ name, distance }) {
       <h2><${Link} to=${{ dc }}>${name}<//></h2>
       ${isOwn && html`<span class="badge">this agent</span>`}
     </div>
-    <p><${Mark} status=${status} /> ${text}</p>
+    <p>${summary ? html`<${Mark} status=${summary.status} /> ${summary.label}: ${summary.text}` : "Loading…"}</p>
+    ${data && html`<${Outdated} from=${overview} />`}
     <${Facts} pairs=${pairs} />
   </section>`;
-}
-
-/** Returns the status of a datacenter with its reason. @param {Loaded<Overview>} overview @param {boolean} isFiltered */
-function health({ data, error, headers }, isFiltered) {
-  if (error) return [error.status === 403 ? "" : "critical", `It cannot be read: ${reasonOf(error)}`];
-  if (!data) return ["", "Loading…"];
-  if (headers?.get("X-Consul-KnownLeader") === "false") return ["critical", "No leader is known."];
-  if (data.Checks.Failing > 0) return ["warning", count(data.Checks.Failing, "failing check")];
-  return isFiltered ? ["", "No check fails that you may read."] : ["passing", "No check fails."];
 }
 
 /** @param {number} seconds */

@@ -1,9 +1,9 @@
 // The view for DNS, which begins with what DNS answers for a name, and why each instance is in the response or not.
 
 import { html, useEffect, useState } from "./vendor/preact.js";
-import { useData, usePlace } from "./api.js";
+import { reloadAll, useData, usePlace } from "./api.js";
 import { Latest } from "./latest.js";
-import { Mark, ROWS, Section, Show, Table, Title, count, isMaintenance, number } from "./parts.js";
+import { Mark, ROWS, Section, Show, Table, Title, count, isMaintenance, number, timeText } from "./parts.js";
 import { Queries } from "./queries.js";
 import { Sources } from "./sources.js";
 import { Address, Id, Prose, addressText } from "./text.js";
@@ -11,6 +11,8 @@ import { Link, navigate, view } from "./url.js";
 
 const HINT = "Enter a name to see which instances are in the DNS response, and why others are missing.";
 const TYPES = ["A", "AAAA", "SRV", "TXT", "PTR", "CNAME", "NS", "SOA", "ANY"];
+/** The labels that the name of a datacenter can follow. */
+const KINDS = ["service", "node", "query", "connect", "virtual", "ingress", "port"];
 /** Time between two explanations without an event, in ms. Each one shuffles the records. */
 const EXPLAIN_PAUSE = 30_000;
 
@@ -18,7 +20,7 @@ export function Dns() {
   const { name, type = "A" } = view();
   const path = name && `/v1/agent/explain?${new URLSearchParams({ name, type })}`;
   const explanation = useData(path, { pause: EXPLAIN_PAUSE });
-  const show = (/** @type {Explanation} */ data) => html`<${Explained} key=${path} explanation=${data} />`;
+  const show = (/** @type {Explanation} */ data) => html`<${Explained} key=${path} explanation=${data} time=${explanation.time} />`;
   return html`
     <${Title} name="DNS" />
     <${Section} title="What does DNS answer?">
@@ -29,6 +31,20 @@ export function Dns() {
     <${Queries} />
     <${Sources} />
   `;
+}
+
+/**
+ * Returns the same name of the catalog for another datacenter, which is `null` for the own one. Other names are unchanged.
+ * @param {string} name @param {string | null} datacenter @param {string[]} datacenters @param {string} domain
+ */
+export function inDatacenter(name, datacenter, datacenters, domain) {
+  const plain = name.replace(/\.$/, "");
+  if (!plain.toLowerCase().endsWith(`.${domain.toLowerCase()}`)) return name;
+  const labels = plain.slice(0, -domain.length - 1).split(".");
+  const last = () => labels.at(-1)?.toLowerCase() ?? "";
+  if (last() === "dc" && !datacenters.includes("dc")) labels.pop();
+  if (datacenters.includes(last())) labels.pop();
+  return KINDS.includes(last()) ? [...labels, datacenter, domain].filter(Boolean).join(".") : name;
 }
 
 /** A field for a DNS name, which opens its explanation. */
@@ -43,6 +59,8 @@ export function NameForm() {
     // A single word is the name of a service.
     const name = wanted.includes(".") ? wanted : `${wanted}.${services}`;
     navigate({ ...(wanted ? { name } : { view: "dns" }), type: type === "A" ? null : type });
+    // The URL is unchanged if the user repeats a query.
+    reloadAll();
   };
   const submit = (/** @type {FormEvent} */ event) => {
     event.preventDefault();
@@ -68,13 +86,14 @@ export function NameForm() {
   </form>`;
 }
 
-/** @param {{ explanation: Explanation }} properties */
-function Explained({ explanation }) {
+/** @param {{ explanation: Explanation, time: number }} properties */
+function Explained({ explanation, time }) {
   const { Meaning, Source, Command, Response, Notes, Suggestions, Steps } = explanation;
   const suggestion = (/** @type {string} */ name, /** @type {number} */ at) =>
     html`${at > 0 && ", "}<${Link} to=${{ ...view(), name }} focus="name">${name}<//>`;
   return html`
     <p role="status"><strong>${summary(explanation)}</strong></p>
+    <p class="note">Answered at <time datetime=${new Date(time).toISOString()}>${timeText(time)}</time></p>
     ${Notes.map((note) => html`<p class="warning">Note: <${Prose} text=${note} /></p>`)}
     ${Suggestions.length > 0 && html`<p>Did you mean ${Suggestions.map(suggestion)}?</p>`}
     <p class="quiet">This name means: ${Meaning}. The response comes from ${Source}.</p>

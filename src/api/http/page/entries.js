@@ -1,6 +1,6 @@
 // The config entries, which the page only shows.
 
-import { html } from "./vendor/preact.js";
+import { html, useMemo } from "./vendor/preact.js";
 import { pathOf, useData } from "./api.js";
 import { Choice, Pages, ROWS, Search, Show, Table, Title, firstRow, isFound } from "./parts.js";
 import { Prose } from "./text.js";
@@ -16,7 +16,9 @@ const COMMON_KEYS = ["Kind", "Name", "Hash", "CreateIndex", "ModifyIndex"];
 export function Entries() {
   /** @type {Loaded<ConfigEntry[]>} */
   const loaded = useData(pathOf("/v1/config/"), { pause: PAUSE });
-  const table = (/** @type {ConfigEntry[]} */ all) => {
+  /** @type {ConfigEntry[]} */
+  const all = useMemo(() => JSON.parse(loaded.text ?? "[]", keepDigits), [loaded.text]);
+  const table = () => {
     const { kind } = view();
     const kinds = [...new Set(all.map(({ Kind }) => Kind))].sort();
     const found = all.filter((entry) => (!kind || entry.Kind === kind) && isFound(JSON.stringify(entry)));
@@ -41,13 +43,19 @@ export function Entries() {
   `;
 }
 
+/**
+ * Keeps the text of an integer that a number of JavaScript cannot hold.
+ * @param {string} _key @param {unknown} value @param {{ source: string }} [context]
+ */
+const keepDigits = (_key, value, context) =>
+  context && Number.isInteger(value) && !Number.isSafeInteger(value) ? JSON.rawJSON(context.source) : value;
+
 /** @param {ConfigEntry} entry */
 function row(entry) {
   // The entry of the kind `mesh` has no name.
   const { Kind, Name = Kind } = entry;
   const isSet = (/** @type {unknown} */ value) => JSON.stringify(value) !== "{}";
   const settings = Object.entries(entry).filter(([key, value]) => !COMMON_KEYS.includes(key) && isSet(value));
-  // A number of JavaScript cannot hold the hash.
   const json = JSON.stringify({ ...entry, Hash: undefined }, null, 2);
   return [
     Kind.startsWith("service-") && Name !== "*" ? html`<${ServiceLink} name=${Name} />` : Name,

@@ -17,11 +17,15 @@ const VERDICTS = {
   hidden: ["", "your token may not read the intention"],
 };
 
+/** Returns whether a service has a neighbour or a traffic rule. @param {Topology} topology */
+export const hasEdges = ({ Targets, Downstreams, Upstreams }) => Downstreams.Total + Upstreams.Total + Targets.length > 0;
+
 /** @param {{ name: string, health?: Counts, topology: Topology }} properties */
-export function Graph({ name, health, topology: { InMesh, Targets, Downstreams, Upstreams } }) {
+export function Graph({ name, health, topology }) {
+  const { InMesh, Targets, Downstreams, Upstreams } = topology;
   const [showsAll, setShowsAll] = useState(false);
   const none = useContext(Hidden) === "no" ? "none" : "none visible";
-  if (Downstreams.Total + Upstreams.Total + Targets.length === 0) {
+  if (!hasEdges(topology)) {
     const text = InMesh
       ? "No proxy or intention connects this service with another one."
       : "This service is not in the mesh.";

@@ -2,8 +2,8 @@
 
 import { html, useState } from "./vendor/preact.js";
 import { pathOf, readCurrent, useData, write } from "./api.js";
-import { Change } from "./changes.js";
-import { Mark, Pages, ROWS, Search, Show, Table, Title, count, firstRow, isFound, isMeshOff } from "./parts.js";
+import { Change, Conflict, DescriptionField } from "./changes.js";
+import { Facts, Mark, Pages, ROWS, Search, Show, Table, Title, count, firstRow, isFound, isMeshOff } from "./parts.js";
 import { ServiceLink } from "./url.js";
 
 const EXACT = "/v1/connect/intentions/exact";
@@ -31,8 +31,7 @@ export function Intentions() {
     <${Title} name="Intentions">
       <${Search} label="Search intentions" />
       <${Change} label="New intention" title="New intention" action="Create" kind="primary" run=${create}>
-        <label>Source <input name="source" required autocomplete="off" placeholder="service or *" /></label>
-        <label>Destination <input name="destination" required autocomplete="off" placeholder="service or *" /></label>
+        <${NameFields} />
         <${Fields} intention=${{ Action: "allow" }} />
       <//>
     <//>
@@ -44,13 +43,17 @@ export function Intentions() {
 const nameOf = ({ SourceName, DestinationName }) => `${SourceName} → ${DestinationName}`;
 
 /** @param {Intention} intention */
+const actionText = ({ Action, Permissions }) =>
+  Permissions?.length ? `${count(Permissions.length, "rule")} for requests` : Action;
+
+/** @param {Intention} intention */
 function row(intention) {
   const { SourceName: source, DestinationName: destination, Action, Description, Permissions } = intention;
   const service = (/** @type {string} */ name) => (name === "*" ? "* (all)" : html`<${ServiceLink} name=${name} />`);
-  const action = Permissions?.length ? `${count(Permissions.length, "rule")} for requests` : Action;
+  const action = actionText(intention);
   const name = nameOf(intention);
-  const edit = async (/** @type {Record<string, string>} */ fields) => {
-    await requireUnchanged(intention);
+  const edit = async (/** @type {Record<string, string>} */ { replaced, ...fields }) => {
+    await requireUnchanged(intention, replaced);
     await write("PUT", EXACT, { source, destination }, JSON.stringify({ ...fields, Permissions }));
     return `Saved the intention ${name}.`;
   };
@@ -66,7 +69,10 @@ function row(intention) {
     action,
     Description && html`<span class="quiet">${Description}</span>`,
     html`
-      <${Change} label="Edit" title="Edit the intention ${name}" action="Save" run=${edit}><${Fields} intention=${intention} /><//>
+      <${Change} label="Edit" title="Edit the intention ${name}" action="Save" run=${edit}>
+        <${Fields} intention=${intention} />
+        <${LaterVersion} shown=${intention} />
+      <//>
       <${Change} label="Delete" title="Delete the intention ${name}?" action="Delete" kind="danger" run=${remove}>
         <p>The next intention that matches then decides about these connections, or else the default policy.</p>
       <//>
@@ -74,18 +80,62 @@ function row(intention) {
   ];
 }
 
+/** The fields for source and destination. They offer the known services, and the user must confirm other names. */
+function NameFields() {
+  /** @type {Loaded<Record<string, string[]>>} */
+  const { data } = useData(pathOf("/v1/catalog/services"), { pause: PAUSE });
+  const known = ["*", ...Object.keys(data ?? {})];
+  const [names, setNames] = useState({ source: "", destination: "" });
+  const set = (/** @type {FieldEvent} */ { target }) => setNames({ ...names, [target.name]: target.value.trim() });
+  const found = [doubtAbout(names.source, known, true), doubtAbout(names.destination, known, false)].filter(Boolean);
+  const doubts = data || found.length === 0 ? found : ["The names are not checked, because the services have not been read."];
+  const field = (/** @type {string} */ name) =>
+    html`<input name=${name} list="services" required autocomplete="off" autocapitalize="off" placeholder="service or *" onInput=${set} />`;
+  return html`
+    <label>Source ${field("source")}</label>
+    <label>Destination ${field("destination")}</label>
+    <datalist id="services">${known.map((name) => html`<option value=${name} />`)}</datalist>
+    ${
+      doubts.length > 0 &&
+      html`<div key=${doubts.join()} class="alert" role="group" aria-label="Unknown names">
+        ${doubts.map((text) => html`<p>${text}</p>`)}
+        <label class="choice"><input type="checkbox" required /> Create the intention anyway</label>
+      </div>`
+    }
+  `;
+}
+
+/** Says why a name may not match the service that the user means. @param {string} name @param {string[]} known @param {boolean} isSource */
+function doubtAbout(name, known, isSource) {
+  const similar = known.find((other) => other.toLowerCase() === name.toLowerCase());
+  if (name === "" || similar === name || (similar && !isSource)) return "";
+  if (similar) return `A source is case-sensitive, so "${name}" does not match the service "${similar}".`;
+  return `No service "${name}" is known.${/[\s,]/.test(name) ? " Each service needs its own intention." : ""}`;
+}
+
+/** Shows what another client has made of the intention in a dialog. @param {{ shown: Intention }} properties */
+function LaterVersion({ shown }) {
+  /** @type {Loaded<Intention>} */
+  const { data, error } = useData(pathOf(EXACT, { source: shown.SourceName, destination: shown.DestinationName }));
+  if (error?.status === 404) return html`<${Conflict} kind="intention" version=${versionOf(null)} isDeleted />`;
+  if (!data || versionOf(data) === versionOf(shown)) return null;
+  return html`<${Conflict} kind="intention" version=${versionOf(data)}>
+    <${Facts} pairs=${Object.entries({ Action: actionText(data), Description: data.Description ?? "" })} />
+  <//>`;
+}
+
 /** The fields for action and description. Rules for requests are only shown. @param {{ intention: Partial<Intention> }} properties */
-function Fields({ intention: { Action = "", Description = "", Permissions } }) {
-  const [values, setValues] = useState({ Action, Description });
-  const set = (/** @type {FieldEvent} */ { target }) => setValues({ ...values, [target.name]: target.value });
-  const action = html`<label>Action <select name="Action" value=${values.Action} onInput=${set}>
+function Fields({ intention: { Action, Description, Permissions } }) {
+  const [chosen, choose] = useState(Action);
+  const set = (/** @type {FieldEvent} */ { target }) => choose(target.value);
+  const action = html`<label>Action <select name="Action" value=${chosen} onInput=${set}>
     ${["allow", "deny"].map((action) => html`<option value=${action}>${action}</option>`)}
   </select></label>`;
   const rules = html`<p>These rules for requests remain. Change them with <code>lictor config write</code>.</p>
     <pre>${Permissions?.map((rule) => JSON.stringify(rule)).join("\n")}</pre>`;
   return html`
     ${Permissions?.length ? rules : action}
-    <label>Description <input name="Description" autocomplete="off" value=${values.Description} onInput=${set} /></label>
+    <${DescriptionField} text=${Description} />
   `;
 }
 
@@ -101,11 +151,18 @@ async function create({ source, destination, ...fields }) {
 const current = ({ SourceName: source, DestinationName: destination }) =>
   readCurrent(EXACT, { source, destination }).catch((error) => (error.status === 404 ? null : Promise.reject(error)));
 
-/** Fails if an intention is no longer as the page shows it. The route has no compare-and-set. @param {Intention} shown */
-async function requireUnchanged(shown) {
-  const content = (/** @type {Intention | null} */ it) =>
-    it && JSON.stringify([it.Action, it.Description, it.Permissions]);
-  if (content(await current(shown)) !== content(shown)) {
-    throw new Error("Another client has changed this intention. Close this dialog to see how.");
-  }
+/** Returns a text that changes with the content of an intention. @param {Intention | null} intention */
+const versionOf = (intention) =>
+  JSON.stringify(intention && [intention.Action ?? "", intention.Description ?? "", intention.Permissions ?? []]);
+
+/**
+ * Fails unless an intention is as the page shows it, or has the version that the user wants to replace. The route has no
+ * compare-and-set.
+ * @param {Intention} shown
+ * @param {string} [replaced]
+ */
+async function requireUnchanged(shown, replaced) {
+  const found = await current(shown);
+  if ([versionOf(shown), replaced].includes(versionOf(found))) return;
+  throw new Error(`Nothing was done, because another client has ${found ? "changed" : "deleted"} this intention.`);
 }

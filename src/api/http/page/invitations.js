@@ -6,6 +6,7 @@ import { Change } from "./changes.js";
 import { Expiry, List, wordsOf } from "./grants.js";
 import { count } from "./parts.js";
 import { useSecret } from "./secret.js";
+import { lifetimeOf } from "./units.js";
 
 export function Invitations() {
   const { datacenter } = usePlace();
@@ -18,7 +19,7 @@ export function Invitations() {
   const loaded = original.error && copies.data ? copies : original;
   const secret = useSecret();
   const create = async (/** @type {Record<string, string>} */ { Role, Datacenter, uses, TTL, services }) => {
-    const body = { Role, Datacenter: Datacenter.trim(), Uses: Number(uses), TTL: TTL.trim(), Services: wordsOf(services) };
+    const body = { Role, Datacenter: Datacenter.trim(), Uses: Number(uses), TTL: lifetimeOf(TTL), Services: wordsOf(services) };
     const invitation = await write("PUT", "/v1/acl/invitation", { dc }, JSON.stringify(body));
     secret.show(`This command sets up ${hostsOf(invitation)}.`, `sudo lictor init ${invitation.Invitation}`);
     return "Created the invitation.";

@@ -6,7 +6,8 @@ import { Change, announce, useChange } from "./changes.js";
 import { Folders, folderOf, keyPath } from "./keys.js";
 import { Show, Title, count } from "./parts.js";
 import { DISCARD } from "./session.js";
-import { navigate } from "./url.js";
+import { ExactName } from "./text.js";
+import { navigate, view } from "./url.js";
 import { bytesOf, fromBase64, valueOf } from "./value.js";
 
 /** @typedef {import("./value.js").Value} Value */
@@ -19,11 +20,7 @@ import { bytesOf, fromBase64, valueOf } from "./value.js";
 const ABSENT = { text: "", encoding: "utf-8", index: 0, flags: "0" };
 /** Maximum size of a file that is loaded into the editor. The agent has its own limit, which is usually lower. */
 const FILE_BYTES_MAX = 16 << 20;
-const HINTS = {
-  "utf-8": "",
-  crlf: "Lines end with CR LF.",
-  base64: "This is not plain text, so it is shown in base64.",
-};
+const FORMATS = { "utf-8": "text", crlf: "text with CR LF", base64: "base64, which is decoded" };
 
 /** Unsaved values by datacenter and key. They remain while other views are open. @type {Map<string, Version>} */
 const drafts = new Map();
@@ -37,6 +34,8 @@ function useDraft(name) {
   const set = (/** @type {Version | undefined} */ draft) => {
     if (draft) drafts.set(id, draft);
     else drafts.delete(id);
+    // "Saved" is no longer true.
+    if (draft) announce("");
     update({});
   };
   return [drafts.get(id), set];
@@ -50,9 +49,10 @@ const put = async (key, version) =>
 export function Key({ name }) {
   /** @type {Loaded<Entry[]>} */
   const loaded = useData(pathOf(keyPath(name)));
+  const lastPart = name.slice(folderOf(name).length);
   const from = loaded.error?.status === 404 ? { data: [] } : loaded;
   return html`
-    <${Title} kind=${html`<${Folders} path=${folderOf(name)} />`} name=${name.slice(folderOf(name).length)} />
+    <${Title} kind=${html`<${Folders} path=${folderOf(name)} />`} name=${lastPart} shown=${html`<${ExactName} text=${lastPart} />`} />
     <section><${Show} from=${from}>${() => html`<${Editor} name=${name} loaded=${loaded} />`}<//></section>
   `;
 }
@@ -138,9 +138,15 @@ function Editor({ name, loaded }) {
 
 /** The view that creates a key in a folder. @param {{ name: string }} properties */
 export function NewKey({ name: folder }) {
-  const [key, setKey] = useState(folder);
+  const [key, setKey] = useState(view().create || folder);
+  // The URL has the name, so that it returns with the value after Back.
+  const rename = (/** @type {FieldEvent} */ { target: { value } }) => {
+    setKey(value);
+    navigate({ folder, create: value }, { replace: true });
+  };
   const [draft = ABSENT, setDraft] = useDraft(`new ${folder}`);
-  const setValue = (/** @type {Value} */ value) => setDraft(value.text ? { ...ABSENT, ...value } : undefined);
+  const setValue = (/** @type {Value} */ value) =>
+    setDraft(value.text || value.encoding !== ABSENT.encoding ? { ...ABSENT, ...value } : undefined);
   const change = useChange();
   const title = html`<${Title} kind=${html`<${Folders} path=${folder} />`} name="New key" />`;
   if (usePlace().agent.PageReadOnly) return html`${title}<section><p>This page is read-only.</p></section>`;
@@ -163,7 +169,7 @@ export function NewKey({ name: folder }) {
     <section>
       <form onSubmit=${create}>
         <label>Key <input id="key" required autocomplete="off" autocapitalize="off" spellcheck=${false} value=${key}
-          onInput=${(/** @type {FieldEvent} */ event) => setKey(event.target.value)} /></label>
+          onInput=${rename} /></label>
         <${Field} value=${draft} isLocked=${change.isBusy} onChange=${setValue} />
         ${change.report}
         <div class="row">
@@ -175,9 +181,21 @@ export function NewKey({ name: folder }) {
     </section>`;
 }
 
-/** @param {{ value: Value, isLocked: unknown, onChange: (value: Value) => void }} properties */
+/**
+ * The value, and the choice of how its text is saved. That choice never changes the text.
+ * @param {{ value: Value, isLocked: unknown, onChange: (value: Value) => void }} properties
+ */
 const Field = ({ value: { text, encoding }, isLocked, onChange }) => html`
-  <label for="value">Value <span class="note">${HINTS[encoding]}</span></label>
+  <div class="bar">
+    <label for="value">Value</label>
+    <span class="row">
+      <label for="format">Format</label>
+      <select id="format" disabled=${Boolean(isLocked)} value=${encoding}
+        onChange=${(/** @type {FieldEvent} */ event) => onChange({ text, encoding: /** @type {Value["encoding"]} */ (event.target.value) })}>
+        ${Object.entries(FORMATS).map(([name, label]) => html`<option value=${name}>${label}</option>`)}
+      </select>
+    </span>
+  </div>
   <textarea id="value" rows="14" autocomplete="off" spellcheck=${false} autocapitalize="off" readOnly=${Boolean(isLocked)} value=${text}
     onInput=${(/** @type {FieldEvent} */ event) => onChange({ text: event.target.value, encoding })} />
 `;

@@ -65,6 +65,7 @@ const EMBEDDED: &[(&str, &[u8])] = embedded![
     "problems.js",
     "queries.js",
     "rights.js",
+    "scroll.js",
     "secret.js",
     "service.js",
     "session.js",
@@ -78,6 +79,7 @@ const EMBEDDED: &[(&str, &[u8])] = embedded![
     "url.js",
     "users.js",
     "value.js",
+    "verdict.js",
     "vendor/preact.js",
     "vendor/licenses.txt",
 ];

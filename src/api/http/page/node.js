@@ -2,12 +2,12 @@
 
 import { html } from "./vendor/preact.js";
 import { usePlace } from "./api.js";
-import { CheckList, InstanceList, Maintenance, useInstances, useIsOwnNode, useMaintenanceChecks } from "./instances.js";
+import { CheckList, InstanceList, Maintenance, MaintenanceCommand, useInstances, useIsOwnNode, useMaintenanceChecks } from "./instances.js";
 import { Names, nodeNames } from "./names.js";
 import { NodeRole, useLeader } from "./nodes.js";
 import { Facts, HealthBar, Section, Show, Title } from "./parts.js";
 import { Prose } from "./text.js";
-import { Timeline } from "./timeline.js";
+import { Timeline, useCheckHistory } from "./timeline.js";
 import { Link } from "./url.js";
 
 /** @typedef {Instances & NodeAgent & { Node: CatalogNode, Checks: Check[] }} NodeOverview */
@@ -19,6 +19,7 @@ export function NodeView({ name }) {
   const loaded = useInstances("node", name);
   const { data } = loaded;
   const leader = useLeader();
+  const history = useCheckHistory({ node: name });
   const isOwnNode = useIsOwnNode(name);
   const maintenance = useMaintenanceChecks(isOwnNode);
   const missing = () =>
@@ -36,14 +37,17 @@ export function NodeView({ name }) {
       data &&
       html`
       <div class="columns">
-        <${Section} title="Checks of the node"><${CheckList} checks=${data.Checks} /><//>
+        <${Section} title="Checks of the node">
+          <${CheckList} checks=${data.Checks} />
+          ${!isOwnNode && html`<${MaintenanceCommand} node=${data.Node} checks=${data.Checks} />`}
+        <//>
         <${Section} title="Addresses and metadata"><${Facts} pairs=${facts(data.Node)} /><//>
       </div>
-      <${InstanceList} from=${loaded} isOfNode />
+      <${InstanceList} from=${loaded} history=${history} isOfNode />
     `
     }
     <div class="columns">
-      <${Timeline} subject=${{ node: name }} />
+      <${Timeline} subject=${{ node: name }} checks=${history} />
       ${data && html`<${Names} names=${nodeNames(data.Node, place)} />`}
     </div>
   `;

@@ -5,7 +5,7 @@ import { pathOf, useData, usePlace } from "./api.js";
 import { Hosts } from "./hosts.js";
 import { Choice, HealthBar, Mark, Pages, ROWS, Search, Show, Table, Title, count, firstRow, statusOf } from "./parts.js";
 import { Address, addressText } from "./text.js";
-import { Link, NodeLink, view } from "./url.js";
+import { Link, NodeLink, searchText, view } from "./url.js";
 
 const HEALTHS = { "": "Any health", failing: "Not healthy", passing: "Healthy" };
 const ROLE_CHOICES = { "": "Any role", server: "Servers", client: "Client agents", external: "Without an agent" };
@@ -35,8 +35,8 @@ export function Nodes() {
 
 /** The list of nodes, with the role, the version and the worst instance of each. What fails comes first. */
 function NodeList() {
-  const { search, health, role } = view();
-  const parameters = { node_details: "", search, node_health: health, role, nodes_from: firstRow(), limit: ROWS };
+  const { health, role } = view();
+  const parameters = { node_details: "", search: searchText(), node_health: health, role, nodes_from: firstRow(), limit: ROWS };
   /** @type {Loaded<{ Nodes: Part<NodeRow> }>} */
   const loaded = useData(pathOf("/v1/catalog/overview", parameters), { keepsOld: true });
   const leader = useLeader();

@@ -7,6 +7,7 @@ import {
   Events,
   HealthBar,
   Mark,
+  Outdated,
   Pages,
   Search,
   Section,
@@ -16,36 +17,33 @@ import {
   firstRow,
   healthText,
   number,
-  statusOf,
   timeText,
   useHiding,
 } from "./parts.js";
 import { AgentScope, QueryChart, useQueries } from "./queries.js";
 import { Address, Id, Prose } from "./text.js";
-import { Link, NodeLink, ServiceLink, queryOf, view } from "./url.js";
+import { Link, NodeLink, ServiceLink, queryOf, searchText } from "./url.js";
+import { Verdict } from "./verdict.js";
 
 /** Number of rows of each list. */
 const ROWS = 8;
 
-/** @param {{ events: Loaded<AgentEvent[]>, status: Loaded<DatacenterStatus>, problems: Content }} properties */
-export function Home({ events, status, problems }) {
+/** @param {{ events: Loaded<AgentEvent[]>, status: Loaded<DatacenterStatus>, summary?: Summary, problems: Content }} properties */
+export function Home({ events, status, summary, problems }) {
   const { datacenter, isOwn } = usePlace();
-  const { search } = view();
+  const search = searchText();
   const parameters = { fold: "", maintenance: "", search, checks_from: firstRow(), limit: ROWS };
   /** @type {Loaded<Overview>} */
   const overview = useData(pathOf("/v1/catalog/overview", parameters), { keepsOld: true });
   const isFiltered = useHiding(overview) !== "no";
   const isLong = search || (overview.data?.Checks.Total ?? 0) > ROWS;
   const maintenance = overview.data?.Maintenance;
-  // Without the overview, services in maintenance would appear as failing for a moment.
-  const services = (overview.data || overview.error) && !status.error && status.data?.ServiceHealth;
-  // The catalog does not know of names without an answer, or of roles with a wrong number of holders.
-  const withReasons = services ? services.Items.filter(({ Reasons = [] }) => Reasons.length > 0) : [];
-  const unseen = withReasons.filter(({ Counts, Sidecars }) => [Counts, Sidecars].every((it) => it.Passing === it.Instances)).length;
+  const failing = status.data?.ServiceHealth.Failing;
   return html`
     <${Title} kind="Datacenter" name=${datacenter}><${NameForm} /><//>
-    <${Totals} overview=${overview.data} error=${overview.error} isFiltered=${isFiltered} unseen=${unseen} />
-    ${services && html`<${FailingServices} services=${services} maintenance=${maintenance} />`} ${problems}
+    <${Verdict} summary=${summary} />
+    <${Totals} overview=${overview.data} error=${overview.error} isFiltered=${isFiltered} failingServices=${failing} />
+    <${FailingServices} status=${status} /> ${problems}
     <${Section} title="Failing now" tools=${isLong && html`<${Search} label="Search failing checks" />`}>
       <${Show} from=${overview}>${(/** @type {Overview} */ { Checks }) => html`<${Failing} checks=${Checks} isFiltered=${isFiltered} />`}<//>
     <//>
@@ -57,8 +55,8 @@ export function Home({ events, status, problems }) {
   `;
 }
 
-/** @param {{ overview?: Overview, error?: Failure, isFiltered: boolean, unseen: number }} properties */
-function Totals({ overview, error, isFiltered, unseen }) {
+/** @param {{ overview?: Overview, error?: Failure, isFiltered: boolean, failingServices?: number }} properties */
+function Totals({ overview, error, isFiltered, failingServices }) {
   /** @param {string} label @param {number | undefined} total @param {Query | null} to */
   const tile = (label, total, to, failing = 0) => {
     const content = html`
@@ -70,45 +68,35 @@ function Totals({ overview, error, isFiltered, unseen }) {
     return to ? html`<${Link} to=${to}>${content}<//>` : html`<div>${content}</div>`;
   };
   return html`<div class="tiles">
-    ${tile("Services", overview?.Services.Total, { view: "services" }, (overview?.Services.Failing ?? 0) + unseen)}
+    ${tile("Services", overview?.Services.Total, { view: "services" }, failingServices)}
     ${tile("Nodes", overview?.Nodes.Total, { view: "nodes" }, overview?.Nodes.Failing)}
     ${tile("Instances", overview?.Instances, null)} ${tile("Failing checks", overview?.Checks.Failing, null)}
   </div>`;
 }
 
-/**
- * The services that are down, and then the degraded ones, unless maintenance mode is the only reason.
- * @param {{ services: Part<ServiceHealth>, maintenance?: Maintenance }} properties
- */
-function FailingServices({ services, maintenance }) {
-  const withMaintenance = (/** @type {ServiceHealth} */ service) => {
-    const counts = maintenance?.Services.find(({ Name }) => Name === service.Name);
-    return counts ? { ...service, Counts: counts, Sidecars: counts.Sidecars } : service;
-  };
-  const fails = (/** @type {ServiceHealth} */ { Counts, Sidecars, Reasons = [] }) =>
-    Reasons.length > 0 || [Counts, Sidecars].some((counts) => ["critical", "warning"].includes(statusOf(counts)));
-  const listed = services.Items.slice(0, services.Failing);
-  const failing = listed.map(withMaintenance).filter(fails);
-  const total = services.Failing - listed.length + failing.length;
+/** The services that are down, and then the degraded ones. @param {{ status: Loaded<DatacenterStatus> }} properties */
+function FailingServices({ status }) {
+  const { Items = [], Failing: total = 0 } = status.data?.ServiceHealth ?? {};
   if (total === 0) return null;
   const row = (/** @type {ServiceHealth} */ service) => {
     const { Name, Datacenter, Condition, Counts, Sidecars, Cause, Reasons = [] } = service;
     const since = service.UnansweredSince ?? Cause?.Since;
-    const status = Condition === "down" ? "critical" : "warning";
+    const level = Condition === "down" ? "critical" : "warning";
     return [
-      html`<${Mark} status=${status} />`,
-      html`${Datacenter ? Name : html`<${ServiceLink} name=${Name} />`} <strong class=${status}>${Condition}</strong>
+      html`<${Mark} status=${level} />`,
+      html`${Datacenter ? Name : html`<${ServiceLink} name=${Name} />`} <strong class=${level}>${Condition}</strong>
         ${Reasons.map((reason) => html`<div class="note"><${Prose} text=${reason} /></div>`)}`,
-      html`<${HealthBar} counts=${Counts} />
+      html`<${HealthBar} counts=${Counts} isDown=${Condition === "down"} />
         ${Sidecars.Passing < Sidecars.Instances && html`<div class="sidecars">sidecars: ${healthText(Sidecars)}</div>`}`,
       since
         ? html`<time datetime=${since}>${timeText(since)}</time>${Cause?.Approximate && " or earlier"}`
         : html`<span class="quiet">not known</span>`,
     ];
   };
-  const rows = failing.slice(0, ROWS).map(row);
+  const rows = Items.slice(0, Math.min(total, ROWS)).map(row);
   const all = html`<${Link} to=${{ view: "services", health: "failing" }}>All ${number(total)}<//>`;
   return html`<${Section} title="Down or degraded" tools=${total > rows.length && all}>
+    <${Outdated} from=${status} />
     <${Table} label="Failing services" head=${["status", "service", "health", "failing since"]} rows=${rows} />
   <//>`;
 }

@@ -3,11 +3,11 @@
 import { html, render, useEffect, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 import { Access } from "./access.js";
 import { ThisAgent } from "./agent.js";
-import { Agent, pathOf, useData, useEvents, useNeedsToken, usePlace } from "./api.js";
+import { Agent, isLost, pathOf, useData, useEvents, useNeedsToken, usePlace } from "./api.js";
 import { Services } from "./catalog.js";
-import { Messages } from "./changes.js";
+import { Dialogs, Messages } from "./changes.js";
 import { Datacenters, useDatacenters } from "./datacenters.js";
-import { Dns } from "./dns.js";
+import { Dns, inDatacenter } from "./dns.js";
 import { Entries } from "./entries.js";
 import { Intentions } from "./intentions.js";
 import { Key, NewKey } from "./key.js";
@@ -15,15 +15,20 @@ import { Keys } from "./keys.js";
 import { NodeView } from "./node.js";
 import { Nodes } from "./nodes.js";
 import { Home } from "./overview.js";
-import { Show } from "./parts.js";
+import { Show, VerdictLabel, timeText } from "./parts.js";
 import { Problems } from "./problems.js";
+import { scrollToStart } from "./scroll.js";
 import { ServiceView } from "./service.js";
 import { isReadOnly, rejection, useMayShow, useOwnToken, useSession } from "./session.js";
 import { Account, SignIn } from "./signin.js";
+import { durationText } from "./units.js";
 import { Link, focusOn, navigate, view } from "./url.js";
+import { unknown, useIcon, useSummary } from "./verdict.js";
 
 /** Age of the data from which the page mentions it, in ms. */
 const AGE_MIN = 10_000;
+/** Time between two updates of the age while the agent does not respond, in ms. */
+const TICK_TIME = 1_000;
 
 /** The links in the header, with the component that each one opens. */
 const TABS = [
@@ -76,15 +81,25 @@ function Connection({ ask, signIn }) {
   const { data, error } = agent;
   const own = useOwnToken(data);
   const mayShow = useMayShow(data, ask);
+  useTicks(Boolean(error || agent.isLate));
   if (["unknown-token", "not-bootstrapped"].includes(error?.kind ?? "") && !data) {
     return html`<${Bare}><${SignIn} reason=${rejection()} onToken=${signIn} /><//>`;
   }
   if (!data || !mayShow) return html`<${Bare}><${Show} from=${data ? {} : agent} /><//>`;
   const shown = own && isReadOnly(own) ? { ...data, PageReadOnly: true } : data;
   return html`
-    <${Agent.Provider} value=${shown}><${Frame} own=${own} ask=${ask} isLost=${error && !error.status} /><//>
+    <${Agent.Provider} value=${shown}><${Frame} own=${own} ask=${ask} lostSince=${isLost(agent) ? agent.time : undefined} /><//>
     <${Messages} />
   `;
+}
+
+/** Renders the component again each second. @param {boolean} isOn */
+function useTicks(isOn) {
+  const [, update] = useState({});
+  useEffect(() => {
+    const timer = isOn ? setInterval(() => update({}), TICK_TIME) : undefined;
+    return () => clearInterval(timer);
+  }, [isOn]);
 }
 
 /** The key `/` moves the focus to the field for a DNS name. @param {KeyboardEvent} event */
@@ -98,21 +113,27 @@ function focusName(event) {
   focusOn("name");
 }
 
-/** @param {{ own?: Token, ask: () => void, isLost: boolean }} properties */
-function Frame({ own, ask, isLost }) {
+/**
+ * While the agent does not respond, `lostSince` is the time of the last data.
+ * @param {{ own?: Token, ask: () => void, lostSince?: number }} properties
+ */
+function Frame({ own, ask, lostSince }) {
   const events = useEvents();
   const { agent, datacenter } = usePlace();
   const { tab, component, name } = selected();
   const needsToken = useNeedsToken();
   const isHome = component === Home;
-  const status = useData(isHome || !needsToken ? pathOf("/v1/agent/status") : undefined);
-  const problems = !needsToken && !isLost && html`<${Problems} status=${status} />`;
+  const status = useData(isHome || !needsToken ? pathOf("/v1/agent/status") : undefined, { whileHidden: true });
+  const lastSummary = useSummary(status);
+  const summary = lostSince ? unknown("the agent does not respond") : lastSummary;
+  useIcon(summary);
+  const problems = !needsToken && !lostSince && html`<${Problems} status=${status} isHome=${isHome} />`;
   const viewKey = `${component.name} ${name}`;
   const shown = useRef(viewKey);
   useEffect(() => {
     if (shown.current === viewKey) return;
     shown.current = viewKey;
-    scrollTo(0, 0);
+    scrollToStart();
     // The user may have moved the focus into the new view already.
     if (!document.activeElement?.closest("main")) document.getElementById("title")?.focus({ preventScroll: true });
   }, [viewKey]);
@@ -136,25 +157,36 @@ function Frame({ own, ask, isLost }) {
         )}
       </nav>
     </header>
-    <main key=${datacenter} class=${isLost ? "lost" : ""}>
-      ${isLost && html`<p class="alert" role="alert">The agent does not respond. This page shows the last known data and keeps trying.</p>`}
+    <main key=${datacenter} class=${lostSince ? "lost" : ""}>
+      ${lostSince ? html`<${Lost} since=${lostSince} />` : html`<${Age} />`}
       ${!isHome && problems}
-      <${Age} />
-      <${component} key=${viewKey} name=${name} events=${events} status=${status} problems=${problems} />
+      <${VerdictLabel.Provider} value=${summary?.label ?? ""}>
+        <${component} key=${viewKey} name=${name} events=${events} status=${status} summary=${summary} problems=${problems} />
+      <//>
     </main>
   `;
 }
 
 function DatacenterChoice() {
-  const { agent, datacenter } = usePlace();
+  const { agent, datacenter, domain } = usePlace();
   const names = [...new Set([...useDatacenters(), datacenter])];
   if (names.length === 1) return html`<span class="badge">${datacenter}</span>`;
-  const select = (/** @type {FieldEvent} */ { target: { value } }) =>
-    navigate({ ...view(), dc: value === agent.Datacenter ? null : value, from: null, events_from: null });
+  const select = (/** @type {FieldEvent} */ { target: { value } }) => {
+    const dc = value === agent.Datacenter ? null : value;
+    const { name } = view();
+    navigate({ ...view(), dc, name: name && inDatacenter(name, dc, names, domain), from: null, events_from: null });
+  };
   return html`<select aria-label="Datacenter" value=${datacenter} onChange=${select}>
     ${names.map((name) => html`<option key=${name} value=${name}>${name}</option>`)}
   </select>`;
 }
+
+/** Says that the agent does not respond, and how old the data is. @param {{ since: number }} properties */
+const Lost = ({ since }) =>
+  html`<p class="alert banner" role="alert">
+    The agent does not respond. This page keeps trying, and shows the data from ${timeText(since)}${" "}
+    <span aria-hidden="true">(${durationText(Math.max(0, Date.now() - since) / 1_000)} ago)</span>
+  </p>`;
 
 /** Says how old the data of the selected datacenter is, if it may lack recent changes. */
 function Age() {
@@ -163,9 +195,9 @@ function Age() {
   const hasLeader = headers?.get("X-Consul-KnownLeader") !== "false";
   if (hasLeader && age < AGE_MIN) return null;
   const source = headers?.has("Age") && " It comes from a replica, which lacks passing checks and all output.";
-  return html`<p class="alert">
+  return html`<p class="alert banner">
     This agent has reached no leader for ${Math.round(age / 1_000)} s, so this data may be outdated.${source}
   </p>`;
 }
 
-render(html`<${Page} />`, document.body);
+render(html`<${Page} /><${Dialogs} />`, document.body);

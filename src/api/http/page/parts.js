@@ -3,7 +3,7 @@
 import { createContext, html, useContext, useEffect } from "./vendor/preact.js";
 import { Agent, hasToken, useIsFiltered } from "./api.js";
 import { Prose, shortId } from "./text.js";
-import { Link, navigate, view } from "./url.js";
+import { Link, navigate, searchText, view } from "./url.js";
 
 /** Number of rows of a list. */
 export const ROWS = 20;
@@ -24,15 +24,19 @@ export function timeText(time) {
   return `${isToday ? "" : `${calendar.format(date)}, `}${clock.format(date)}`;
 }
 
+/** The word for the verdict about the selected datacenter. It is empty until there is one. */
+export const VerdictLabel = createContext("");
+
 /**
- * The heading of a view. It also names the tab of the browser.
- * @param {{ kind?: Content, name: string, children?: Content }} properties
+ * The heading of a view, which shows `shown` or else the name. The tab of the browser gets the verdict and the name.
+ * @param {{ kind?: Content, name: string, shown?: Content, children?: Content }} properties
  */
-export function Title({ kind, name, children }) {
-  useEffect(() => void (document.title = `${name} · lictor`), [name]);
+export function Title({ kind, name, shown = name, children }) {
+  const title = [useContext(VerdictLabel), name, "lictor"].filter(Boolean).join(" · ");
+  useEffect(() => void (document.title = title), [title]);
   return html`<div class="title">
     ${kind && html`<div class="kind">${kind}</div>`}
-    <h1 id="title" tabindex="-1">${name}</h1>
+    <h1 id="title" tabindex="-1">${shown}</h1>
     ${children}
   </div>`;
 }
@@ -54,6 +58,7 @@ export function reasonOf({ message, name, kind }) {
   const [, right, object] = /lacks permission '([^']+)'(?: on ("(?:[^"\\]|\\.)*"))?/.exec(message) ?? [];
   const owner = message.includes("anonymous token") ? "This needs a token with" : "Your token lacks";
   if (right) return `${owner} the permission ${right}${object ? ` on ${object}` : ""}.`;
+  if (name === "TypeError") return "the agent does not respond";
   return name === "TimeoutError" ? "there was no response in time" : message.replaceAll("rpc error making call: ", "");
 }
 
@@ -89,18 +94,29 @@ export function Empty({ text }) {
  * @param {{ from: Loaded<T>, children: (data: T) => Content }} properties
  */
 export function Show({ from, children }) {
-  const [{ data, error }, hiding] = [from, useHiding(from)];
+  const { data, error } = from;
+  const hiding = useHiding(from);
   if (data === undefined && !error) return html`<p class="loading" role="status">Loading…</p>`;
   if (data === undefined && error) {
-    return html`<p class="problem">${error.status === 403 ? "" : "This could not be loaded: "}${reasonOf(error)}</p>`;
+    if (error.status === 403) return html`<p class="quiet">${reasonOf(error)}</p>`;
+    return html`<p class="problem">This could not be loaded: ${reasonOf(error)}</p>`;
   }
-  // If the agent does not respond, the whole page says so.
-  const isOutdated = error && error.name !== "TypeError";
   return html`
-    ${isOutdated && html`<p class="alert" role="alert">This data may be outdated: ${reasonOf(error)}</p>`}
+    <${Outdated} from=${from} />
     <${Hidden.Provider} value=${hiding}>${children(/** @type {T} */ (data))}<//>
     ${hiding === "yes" && html`<p class="note">What ${hasToken() ? "your token may not read" : "needs a token"} is left out.</p>`}
   `;
+}
+
+/** Says so if data could not be loaded again, and how old it is. @param {{ from: Loaded<unknown> }} properties */
+export function Outdated({ from: { error, isLate, isOfOtherQuery, time } }) {
+  if (!error && !isLate) return null;
+  const age = time ? ` It is from ${timeText(time)}.` : "";
+  if (isOfOtherQuery) {
+    return html`<p class="alert" role="alert">Your search or selection could not be applied, so this is the previous list.${age}</p>`;
+  }
+  const reason = error ? reasonOf(error).replace(/\.$/, "") : "the response is overdue";
+  return html`<p class="alert outdated" role="alert">This data may be outdated: ${reason}.${age}</p>`;
 }
 
 /** @type {Record<string, string>} */
@@ -149,8 +165,11 @@ export function HealthMark({ counts, sidecars }) {
   return html`<${Mark} status=${status} label=${CONDITIONS[status]} />`;
 }
 
-/** The shares of passing, warning and critical instances. @param {{ counts: Counts }} properties */
-export function HealthBar({ counts }) {
+/**
+ * The shares of passing, warning and critical instances. If the service `isDown`, its passing ones are not green.
+ * @param {{ counts: Counts, isDown?: boolean }} properties
+ */
+export function HealthBar({ counts, isDown }) {
   const { Instances, Passing, Critical, Maintenance = 0 } = counts;
   if (Instances === 0) return null;
   const parts = Object.entries({
@@ -162,7 +181,7 @@ export function HealthBar({ counts }) {
   const shown = parts.filter(([, share]) => share > 0);
   const label = shown.map(([status, share]) => `${number(share)} ${status}`).join(", ");
   return html`<span class="health">
-    <span class="shares" role="img" aria-label=${label} title=${label}>
+    <span class="shares ${isDown ? "down" : ""}" role="img" aria-label=${label} title=${label}>
       ${shown.map(([status, share]) => html`<span class=${status} style=${{ flexGrow: String(share) }} />`)}
     </span>
     ${healthText(counts)}
@@ -217,7 +236,7 @@ export function Choice({ name, label, choices }) {
 
 /** Returns whether one of these texts contains the search text. @param {string[]} texts */
 export const isFound = (...texts) =>
-  texts.some((text) => text.toLowerCase().includes((view().search ?? "").toLowerCase()));
+  texts.some((text) => text.toLowerCase().includes(searchText()));
 
 /**
  * A table. Each row is a list of cells, and `keys` identify rows that move. On a phone the cells of a row are lines of
@@ -226,7 +245,7 @@ export const isFound = (...texts) =>
  */
 export function Table({ label, head, rows, keys, empty }) {
   if (rows.length === 0)
-    return empty && html`<${Empty} text=${view().search ? "Nothing matches the search." : empty} />`;
+    return empty && html`<${Empty} text=${searchText() ? "Nothing matches the search." : empty} />`;
   const classes = head.map((title) => `column-${title.replaceAll(" ", "-")}`);
   const isHidden = (/** @type {string} */ title) => ["status", "actions"].includes(title);
   return html`

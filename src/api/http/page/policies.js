@@ -2,7 +2,7 @@
 
 import { html, useState } from "./vendor/preact.js";
 import { pathOf, useData, usePlace, write } from "./api.js";
-import { Change } from "./changes.js";
+import { Change, DescriptionField } from "./changes.js";
 import { GrantFields, Grants, List, grantsIn, grantsOf, isBuiltIn, isFixed, useList } from "./grants.js";
 import { Show, count } from "./parts.js";
 import { EditPolicy, PolicyFields, bodyOf } from "./policy.js";
@@ -35,7 +35,7 @@ export function Roles({ own }) {
   };
   const button = html`<${Change} label="New role" title="New role" action="Create" kind="primary" run=${create}>
     <label>Name <input name="Name" required autocomplete="off" /></label>
-    <label>Description <input name="Description" autocomplete="off" /></label>
+    <${DescriptionField} />
     <${GrantFields} />
   <//>`;
   const row = (/** @type {Role} */ role) => [

@@ -2,18 +2,20 @@
 
 import { html, useRef } from "./vendor/preact.js";
 import { pathOf, readCurrent, useData, write } from "./api.js";
-import { Change } from "./changes.js";
+import { Change, Conflict, DescriptionField } from "./changes.js";
 import { wordsOf } from "./grants.js";
 import { Facts, Show } from "./parts.js";
 
 const EXAMPLE = 'service "web" { policy = "write" }\nnode_prefix "" { policy = "read" }';
+/** The version of a policy that no longer exists. */
+const DELETED = "deleted";
 
 /** @typedef {Named & { Description: string, Rules: string, Datacenters?: string[], Hash: string }} WholePolicy */
 
 /** The fields of a policy. `bodyOf` reads them. @param {{ policy?: WholePolicy }} properties */
 export const PolicyFields = ({ policy }) => html`
   <label>Name <input name="Name" required autocomplete="off" defaultValue=${policy?.Name ?? ""} /></label>
-  <label>Description <input name="Description" autocomplete="off" defaultValue=${policy?.Description ?? ""} /></label>
+  <${DescriptionField} text=${policy?.Description} />
   <label>Rules <textarea name="Rules" rows="10" autocomplete="off" required=${!policy} spellcheck=${false} placeholder=${EXAMPLE}
     defaultValue=${policy?.Rules ?? ""} /></label>
   <label>Datacenters <input name="datacenters" autocomplete="off" placeholder="empty for all"
@@ -30,11 +32,13 @@ export function EditPolicy({ policy: { ID, Name }, isInUse }) {
   const save = async (/** @type {Record<string, string>} */ fields) => {
     if (!fields.base) throw new Error("Nothing was saved, because the policy has not been loaded.");
     // The route has no compare-and-set, so the page compares just before it writes.
-    /** @type {WholePolicy} */
-    const current = await readCurrent(path, { dc: fields.primary || null });
-    if (![fields.base, fields.replaced].includes(current.Hash))
-      throw new Error("Nothing was saved, because another client has changed this policy.");
-    await write("PUT", path, {}, bodyOf(fields));
+    const version = await readCurrent(path, { dc: fields.primary || null }).then(
+      (/** @type {WholePolicy} */ { Hash }) => Hash,
+      (error) => (error.status === 404 ? DELETED : Promise.reject(error)),
+    );
+    if (![fields.base, fields.replaced].includes(version))
+      throw new Error(`Nothing was saved, because another client has ${version === DELETED ? "deleted" : "changed"} this policy.`);
+    await write("PUT", version === DELETED ? "/v1/acl/policy" : path, {}, bodyOf(fields));
     return `Saved the policy ${fields.Name.trim()}.`;
   };
   return html`<${Change} label="Edit" title="Edit the policy ${Name}" action="Save" run=${save}>
@@ -59,16 +63,18 @@ function Editor({ path }) {
     <input type="hidden" name="base" value=${base.Hash} />
     <input type="hidden" name="primary" value=${primary} />
     <${PolicyFields} policy=${base} />
-    ${current && current.Hash !== base.Hash && html`<${Conflict} key=${current.Hash} current=${current} />`}
+    ${current && current.Hash !== base.Hash && html`<${Changed} current=${current} />`}
+    ${
+      loaded.error?.status === 404 &&
+      html`<${Conflict} kind="policy" version=${DELETED} isDeleted><p>Its tokens and roles do not get a new one.</p><//>`
+    }
   `;
 }
 
 /** @param {{ current: WholePolicy }} properties */
-function Conflict({ current: { Name, Description, Datacenters = [], Rules, Hash } }) {
-  return html`<div class="alert" role="group" aria-label="Conflict">
-    <p role="alert"><strong>Another client has changed this policy.</strong> Take what you need from its current version:</p>
+const Changed = ({ current: { Name, Description, Datacenters = [], Rules, Hash } }) =>
+  html`<${Conflict} kind="policy" version=${Hash}>
+    <p>Take what you need from its current version:</p>
     <${Facts} pairs=${Object.entries({ Name, Description, Datacenters: Datacenters.join(", ") })} />
     <pre>${Rules}</pre>
-    <label class="choice"><input type="checkbox" name="replaced" value=${Hash} /> Replace it with my version</label>
-  </div>`;
-}
+  <//>`;

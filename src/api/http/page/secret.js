@@ -1,16 +1,25 @@
 // Shows a new secret once. It is only in the memory of this component, until the user hides it or leaves the list.
 
-import { html, useState } from "./vendor/preact.js";
+import { html, useLayoutEffect, useState } from "./vendor/preact.js";
 import { announce } from "./changes.js";
 import { focusOn } from "./url.js";
+
+const secrets = new EventTarget();
+
+/** Shows a secret in the list that is open now. That may be a later one than that which has opened the dialog. */
+function show(/** @type {string} */ title, /** @type {string} */ text) {
+  secrets.dispatchEvent(new CustomEvent("secret", { detail: { title, text } }));
+  focusOn("secret");
+}
 
 /** Returns the box with the secret, if there is one, and a function that shows a secret. */
 export function useSecret() {
   const [shown, setShown] = useState(/** @type {{ title: string, text: string } | null} */ (null));
-  const show = (/** @type {string} */ title, /** @type {string} */ text) => {
-    setShown({ title, text });
-    focusOn("secret");
-  };
+  useLayoutEffect(() => {
+    const receive = (/** @type {Event} */ event) => setShown(/** @type {CustomEvent} */ (event).detail);
+    secrets.addEventListener("secret", receive);
+    return () => secrets.removeEventListener("secret", receive);
+  }, []);
   const hide = () => {
     setShown(null);
     focusOn("search");

@@ -2,13 +2,13 @@
 
 import { html } from "./vendor/preact.js";
 import { pathOf, useData, usePlace } from "./api.js";
-import { Graph } from "./graph.js";
+import { Graph, hasEdges } from "./graph.js";
 import { InstanceList, useInstances } from "./instances.js";
 import { Names, serviceNames } from "./names.js";
-import { HealthBar, HealthMark, Section, Show, Title, healthText, isMeshOff } from "./parts.js";
-import { Timeline } from "./timeline.js";
+import { HealthBar, HealthMark, Section, Show, Title, healthText, isMeshOff, statusOf } from "./parts.js";
+import { Timeline, useCheckHistory } from "./timeline.js";
 import { Link } from "./url.js";
-import { Outages, Users } from "./users.js";
+import { Outages, Users, useOutages } from "./users.js";
 
 /** Time between two loads of the prepared queries, which rarely change, in ms. */
 const QUERIES_PAUSE = 60_000;
@@ -36,36 +36,43 @@ export function ServiceView({ name }) {
     topology.data,
   );
   const explained = { name: `${name}.service.${isOwn ? "" : `${datacenter}.`}${domain}` };
+  const history = useCheckHistory({ service: name });
+  const outages = useOutages()(name);
+  const sidecars = useSidecars(name);
+  const isDown = outages.some(({ Old }) => !Old) || (sidecars && statusOf(sidecars.health) === "critical");
+  const isConnected = topology.data && hasEdges(topology.data);
+  // A name without instances can still have traffic rules.
+  const exists = health?.Instances !== 0 || isConnected;
+  const mesh = html`<${Section} title="Upstreams and downstreams">
+    <${Show} from=${topology}>${(/** @type {Topology} */ data) => html`<${Graph} name=${name} health=${health} topology=${data} />`}<//>
+  <//>`;
   return html`
     <${Title} kind=${html`<${Link} to=${{ view: "services" }}>Services<//>`} name=${name}>
-      ${health && html`<${HealthBar} counts=${health} />`}
-      <${Sidecars} name=${name} />
+      ${health && html`<${HealthBar} counts=${health} isDown=${isDown} />`}
+      ${sidecars && html`<${Sidecars} ...${sidecars} />`}
       <${Link} class="button end" to=${explained}>What does DNS answer?<//>
     <//>
-    <${Outages} name=${name} />
-    <${InstanceList} from=${instances} />
-    ${
-      !isMeshOff(topology) &&
-      html`<${Section} title="Upstreams and downstreams">
-      <${Show} from=${topology}>${(/** @type {Topology} */ data) => html`<${Graph} name=${name} health=${health} topology=${data} />`}<//>
-    <//>`
-    }
-    <div class="columns">
-      <${Timeline} subject=${{ service: name }} />
-      <${Names} names=${names} />
-    </div>
+    <${Outages} outages=${outages} />
+    <${InstanceList} from=${instances} history=${history} />
+    ${isConnected && mesh}
     <${Users} name=${name} />
+    <div class="columns">
+      <${Timeline} subject=${{ service: name }} checks=${history} />
+      ${exists && html`<${Names} names=${names} />`}
+    </div>
+    ${exists && !isConnected && !isMeshOff(topology) && mesh}
   `;
 }
 
-/** The health of the sidecars of a service, as a link to those with the name of the worst one. @param {{ name: string }} properties */
-function Sidecars({ name }) {
+/** Loads the health of the sidecars of a service, and the service name of the worst one. @param {string} name */
+function useSidecars(name) {
   /** @type {Loaded<{ Health: Counts, Items: { Service: { Service: string, Kind?: string } }[] }>} */
   const { data } = useData(pathOf(`/v1/catalog/overview/service/${encodeURIComponent(name)}`, { sidecars: "", limit: 1 }));
   const first = data?.Items[0]?.Service;
-  // Servers that do not know the parameter return the instances of the service itself.
   if (!data || first?.Kind !== "connect-proxy" || first.Service.toLowerCase() === name.toLowerCase()) return null;
-  return html`<span>
-    <${HealthMark} counts=${data.Health} /> <${Link} to=${{ service: first.Service }}>sidecars: ${healthText(data.Health)}<//>
-  </span>`;
+  return { health: data.Health, service: first.Service };
 }
+
+/** @param {{ health: Counts, service: string }} properties */
+const Sidecars = ({ health, service }) =>
+  html`<span><${HealthMark} counts=${health} /> <${Link} to=${{ service }}>sidecars: ${healthText(health)}<//></span>`;

@@ -33,3 +33,10 @@ export const Prose = ({ text, isExact }) =>
     if (part.startsWith(":")) return html`<span class="unbroken">${part}</span>`;
     return isExact ? part : html`<${Id} text=${part} />`;
   });
+
+/** Quotes a word for a shell, unless it needs no quotes. @param {string} word */
+export const shellWord = (word) => (/^[\w.:/@-]+$/.test(word) ? word : `'${word.replaceAll("'", String.raw`'\''`)}'`);
+
+/** A name in which each space has a mark. @param {{ text: string }} properties */
+export const ExactName = ({ text }) =>
+  text.split(/(\s)/).map((part, at) => (at % 2 === 0 ? part : html`<span class="space">${part}</span>`));

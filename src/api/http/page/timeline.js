@@ -21,21 +21,22 @@ const STATES_MAX = 5;
 
 /** A part of a bar. Later ones cover earlier ones. @typedef {{ status: string, from: number, until: number, why?: string }} Span */
 
-/** @param {{ subject: Query }} properties */
-export function Timeline({ subject }) {
+/** Loads the checks of a service or node that fail or flap. @param {Query} subject @returns {CheckHistory[]} */
+export const useCheckHistory = (subject) => useData(pathOf("/v1/health/history/checks", subject)).data?.Checks ?? [];
+
+/** @param {{ subject: Query, checks: CheckHistory[] }} properties */
+export function Timeline({ subject, checks }) {
   const minutes = [...PERIODS.keys()].find((minutes) => String(minutes) === view().minutes) ?? DAY_MINUTES;
   const history = useData(pathOf("/v1/health/history", { ...subject, since: `${minutes}m` }));
   /** @type {Loaded<InstanceHistories>} */
   const week = useData(pathOf("/v1/health/history/instances", { ...subject, since: "7d" }));
-  /** @type {Loaded<{ Checks: CheckHistory[] }>} */
-  const current = useData(pathOf("/v1/health/history/checks", subject));
   const select = (/** @type {FieldEvent} */ event) =>
     navigate({ ...view(), minutes: event.target.value, events_from: null });
   const periods = html`<select aria-label="Period" value=${minutes} onChange=${select}>
     ${[...PERIODS].map(([value, text]) => html`<option value=${value}>${text}</option>`)}
   </select>`;
   const lanes = (/** @type {InstanceHistories} */ data) =>
-    html`<${Lanes} history=${data} checks=${current.data?.Checks ?? []} minutes=${minutes} namesNode=${"service" in subject} />`;
+    html`<${Lanes} history=${data} checks=${checks} minutes=${minutes} namesNode=${"service" in subject} />`;
   const show = (/** @type {HealthHistory} */ { Since, Events: events, Gaps }) => {
     const [gap, start] = [Gaps.at(-1), Math.max(Date.parse(Since), Date.now() - minutes * 60_000)];
     return html`
@@ -62,7 +63,7 @@ function Lanes({ history, checks, minutes, namesNode }) {
     const label = !ServiceID ? `node ${Node}` : namesNode ? Node : Service;
     const id = ServiceID === Service ? "" : ServiceID;
     const spans = spansOf(instance, history, end);
-    const note = noteOf(checks.filter((check) => check.Node === Node && check.ServiceID === ServiceID));
+    const note = noteOf(checks, Node, ServiceID);
     return html`
       <span class="lane" title="${label} ${id}">${label} <span class="quiet">${shortId(id)}</span></span>
       <${Track} name=${label} period=${PERIODS.get(minutes)} spans=${spans} start=${end - minutes * 60_000} end=${end} />
@@ -84,8 +85,9 @@ function Lanes({ history, checks, minutes, namesNode }) {
   `;
 }
 
-/** Says since when an instance fails, and whether it flaps. @param {CheckHistory[]} checks */
-function noteOf(checks) {
+/** Says since when an instance fails, and whether it flaps. @param {CheckHistory[]} all @param {string} node @param {string} id */
+export function noteOf(all, node, id) {
+  const checks = all.filter((check) => check.Node === node && check.ServiceID === id);
   const oldestFirst = checks.toSorted((a, b) => a.Since.localeCompare(b.Since));
   const planned = oldestFirst.find(({ CheckID, Status }) => isMaintenance(CheckID) && Status === "critical");
   if (planned) return `in maintenance since ${timeText(planned.Since)}`;
@@ -127,10 +129,11 @@ function Track({ name, period, spans, start, end }) {
   const states = statuses.filter((status, at) => status !== statuses[at - 1]);
   const timeIn = (/** @type {string} */ status) =>
     edges.reduce((sum, time, at) => sum + (statuses[at] === status ? (edges[at + 1] ?? end) - time : 0), 0);
-  const inDns = timeIn("passing") + timeIn("warning");
-  const known = inDns + timeIn("critical") + timeIn("maintenance") + timeIn("standby");
+  // Whether DNS returns an instance depends on the name and on the agent, so this counts only the checks.
+  const passing = timeIn("passing") + timeIn("standby");
+  const known = passing + timeIn("warning") + timeIn("critical") + timeIn("maintenance");
   // Rounding down keeps a short outage from looking like none.
-  const share = known > 0 ? `${Math.floor((10_000 * inDns) / known) / 100} % in DNS` : "";
+  const share = known > 0 ? `${Math.floor((10_000 * passing) / known) / 100} % passing` : "";
   const label = states.slice(-STATES_MAX).join(", then ") || "not registered";
   return html`<span class="note">${period}</span><div class="track" role="img" aria-label="${name}, ${period}: ${label}">
     ${shown.map(({ status, from, until, why }) => {

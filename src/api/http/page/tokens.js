@@ -2,10 +2,11 @@
 
 import { html } from "./vendor/preact.js";
 import { usePlace, write } from "./api.js";
-import { Change } from "./changes.js";
+import { Change, DescriptionField } from "./changes.js";
 import { Expiry, GrantFields, Grants, List, grantsIn, grantsOf, isBuiltIn, isOfHost, useList } from "./grants.js";
 import { Pages, ROWS, Show, Table, firstRow, isFound, number } from "./parts.js";
 import { useSecret } from "./secret.js";
+import { lifetimeOf } from "./units.js";
 import { Link, view } from "./url.js";
 
 /** @param {{ own?: Token }} properties */
@@ -17,7 +18,7 @@ export function Tokens({ own }) {
   const create = async (/** @type {Record<string, string>} */ fields) => {
     const body = {
       Description: fields.Description,
-      ExpirationTTL: fields.ttl.trim() || undefined,
+      ExpirationTTL: fields.ttl.trim() ? lifetimeOf(fields.ttl) : undefined,
       Local: "local" in fields,
       ...grantsIn(fields, datacenter),
     };
@@ -26,9 +27,9 @@ export function Tokens({ own }) {
     return "Created the token.";
   };
   const button = html`<${Change} label="New token" title="New token" action="Create" kind="primary" run=${create}>
-    <label>Description <input name="Description" autocomplete="off" /></label>
+    <${DescriptionField} />
     <${GrantFields} hasRoles />
-    <label>Lifetime <input name="ttl" autocomplete="off" placeholder="such as 8h; empty for no end" /></label>
+    <label>Lifetime <input name="ttl" autocomplete="off" placeholder="such as 8h or 7d; empty for no end" /></label>
     <label class="choice"><input type="checkbox" name="local" /> Valid only in ${datacenter}</label>
   <//>`;
   const others = loaded.data?.filter((token) => !isOfHost(token));

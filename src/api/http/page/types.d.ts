@@ -9,7 +9,24 @@ type FormEvent = Event & { target: HTMLFormElement };
 /** `status` is missing if there was no response. */
 type Failure = Error & { status?: number; kind?: string };
 /** The state of a read. While it is loading, it has neither `data` nor `error`. */
-type Loaded<T> = { data?: T; text?: string; headers?: Headers; error?: Failure };
+type Loaded<T> = {
+  data?: T;
+  text?: string;
+  headers?: Headers;
+  error?: Failure;
+  /** When the data arrived. */
+  time?: number;
+  /** Whether the next response is overdue. */
+  isLate?: boolean;
+  /** Whether the data is for an earlier search, filter or page. */
+  isOfOtherQuery?: boolean;
+};
+/** The state of a datacenter: a status as for a mark, one word for it, and its reasons. */
+type Summary = { status: string; label: string; text: string };
+
+interface JSON {
+  rawJSON(text: string): object;
+}
 
 type AgentOverview = {
   Node: string;
@@ -48,7 +65,7 @@ type Check = Record<"CheckID" | "Name" | "Status" | "Output" | "Node" | "Service
   Notes?: string;
   Type?: string;
 };
-type Maintenance = { Checks: Part<Check>; Services: (Counts & { Name: string; Sidecars: Counts })[] };
+type Maintenance = { Checks: Part<Check> };
 type Overview = {
   Instances: number;
   Services: Part<ServiceSummary>;
@@ -67,7 +84,15 @@ type ServiceHealth = {
   Cause: { Since: string; Approximate: boolean } | null;
   Reasons?: string[];
 };
-type DatacenterStatus = { ServiceHealth: Part<ServiceHealth>; Problems: Problem[] };
+type DatacenterStatus = {
+  Verdict: "healthy" | "failing" | "unknown";
+  OnlyMaintenance?: boolean;
+  Leader: string;
+  CutOff: boolean;
+  Servers: { Alive: boolean }[];
+  ServiceHealth: Part<ServiceHealth>;
+  Problems: Problem[];
+};
 
 type Pairs = Record<string, string> | null;
 type CatalogNode = { ID: string; Node: string; Address: string; TaggedAddresses: Pairs; Meta: Pairs };

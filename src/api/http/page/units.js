@@ -20,3 +20,20 @@ export function bytesText(bytes) {
   const [unit, size] = Object.entries({ GiB: 2 ** 30, MiB: 2 ** 20, KiB: 2 ** 10 }).find(([, size]) => bytes >= size) ?? [];
   return size ? `${number(Math.round((10 * bytes) / size) / 10)} ${unit}` : count(bytes, "byte");
 }
+
+/** @type {Record<string, number>} */
+const UNIT_SECONDS = { s: 1, m: 60, h: 3_600, d: 86_400, w: 604_800 };
+const DURATION_PART = /(\d+(?:\.\d+)?) ?([smhdw]) ?/g;
+/** Shortest lifetime that the servers accept for a token, in seconds. */
+const LIFETIME_MIN = 60;
+
+/** Converts a lifetime such as `1d12h` for the API, which knows no days, and takes zero for no end. @param {string} typed */
+export function lifetimeOf(typed) {
+  const text = typed.trim();
+  if (text.replace(DURATION_PART, "") !== "")
+    throw new Error(`The lifetime "${text}" is not valid. Use numbers with s, m, h, d or w, such as 8h or 7d.`);
+  const parts = [...text.matchAll(DURATION_PART)];
+  const seconds = parts.reduce((sum, [, amount, unit]) => sum + Number(amount) * UNIT_SECONDS[unit], 0);
+  if (seconds < LIFETIME_MIN) throw new Error(`The lifetime "${text}" is too short. It must be at least 1m.`);
+  return `${Math.round(seconds)}s`;
+}

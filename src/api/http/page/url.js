@@ -1,6 +1,7 @@
 // The state of the page, which is in its URL, and links that change it.
 
 import { html } from "./vendor/preact.js";
+import { saveScroll } from "./scroll.js";
 
 /** @returns {Record<string, string | undefined>} the parameters of the URL */
 export const view = () => Object.fromEntries(new URLSearchParams(location.search));
@@ -16,9 +17,14 @@ const urlOf = (to) => queryOf({ dc: view().dc, ...to });
 
 /** Opens a view. With `replace`, the history of the browser gets no new entry. @param {Query} to */
 export function navigate(to, { replace = false } = {}) {
-  history[replace ? "replaceState" : "pushState"](null, "", urlOf(to));
+  const url = urlOf(to);
+  saveScroll();
+  history[replace || url === location.search ? "replaceState" : "pushState"](null, "", url);
   dispatchEvent(new Event("popstate"));
 }
+
+/** Returns the text of the search, without surrounding spaces and in lower case. */
+export const searchText = () => (view().search ?? "").trim().toLowerCase();
 
 /** Moves the focus to an element that may only exist after the next rendering. @param {string} id */
 export const focusOn = (id) => requestAnimationFrame(() => document.getElementById(id)?.focus());

@@ -18,9 +18,8 @@ export function useOutages() {
   return (/** @type {string} */ name) => data.filter(({ Service, Datacenter }) => !Datacenter && Service.toLowerCase() === name.toLowerCase());
 }
 
-/** @param {{ name: string }} properties */
-export function Outages({ name }) {
-  const own = useOutages()(name);
+/** @param {{ outages: { Reason: string, Old: boolean }[] }} properties */
+export function Outages({ outages: own }) {
   if (own.length === 0) return null;
   return html`<div class=${own.every(({ Old }) => Old) ? "alert" : "alert failure"} role="status" aria-label="Outages">
     ${own.map(({ Reason, Old }) => html`<p><${Mark} status=${Old ? "warning" : "critical"} /> <${Prose} text=${Reason} isExact /></p>`)}

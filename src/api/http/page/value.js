@@ -23,9 +23,9 @@ export function valueOf(bytes) {
 export function bytesOf({ text, encoding }) {
   if (encoding !== "base64")
     return new TextEncoder().encode(encoding === "crlf" ? text.replaceAll("\n", "\r\n") : text);
-  try {
-    return fromBase64(text);
-  } catch (cause) {
-    throw new Error("The value is not valid base64.", { cause });
-  }
+  // The command `base64` breaks its lines. The browser would also skip spaces, and so decode most sentences.
+  const joined = text.replaceAll("\n", "");
+  if (joined.length % 4 !== 0 || !/^[A-Za-z\d+/]*={0,2}$/.test(joined))
+    throw new Error('The value is not valid base64. To save it as you have typed it, choose the format "text".');
+  return fromBase64(joined);
 }
