@@ -240,7 +240,7 @@ fn views_work_for_another_datacenter() {
         await page.selectOption('[aria-label=Datacenter]', 'south');
         await page.click('text=New intention');
         await page.fill('[name=source]', '*'); await page.fill('[name=destination]', 'db');
-        await page.goBack(); await page.waitForURL(/view=intentions$/);
+        await page.goBack(); await page.waitForURL(/dc=south/);
         await page.waitForSelector('dialog .alert', { state: 'detached' });
         await page.click('dialog button.primary')",
     );

@@ -109,20 +109,17 @@ function Dialog({ title, action, kind, run, children, place, onClose }) {
     addEventListener("beforeunload", ask);
     return () => removeEventListener("beforeunload", ask);
   }, [isEdited]);
+  // Escape and Back discard no text, and the dialog waits for the result of its change.
+  const staysOpen = isEdited || change.isBusy;
   useLayoutEffect(() => {
-    if (!change.isBusy) return;
-    // The view must still be there for the result, which may be a secret that is shown only once.
-    const stay = (/** @type {Event} */ event) => event.isTrusted && navigate(place);
-    addEventListener("popstate", stay);
-    return () => removeEventListener("popstate", stay);
-  }, [change.isBusy]);
-  // Escape discards no text, and the dialog waits for the result of its change.
-  const ignoresEscape = isEdited || change.isBusy;
+    // The dialog reads and writes in the datacenter of its view, which also shows a new secret.
+    const onBack = (/** @type {Event} */ event) => event.isTrusted && (staysOpen ? navigate(place) : dialog.current?.close());
+    addEventListener("popstate", onBack);
+    return () => removeEventListener("popstate", onBack);
+  }, [staysOpen]);
   const submit = (/** @type {FormEvent} */ event) => {
     event.preventDefault();
     const fields = Object.fromEntries([...new FormData(event.target)].map(([name, value]) => [name, String(value)]));
-    // The user may have gone back to another view, or to another datacenter.
-    navigate(place);
     change.run(async () => {
       announce(await run(fields).catch(adviseToCopy));
       dialog.current?.close();
@@ -130,8 +127,8 @@ function Dialog({ title, action, kind, run, children, place, onClose }) {
       if (kind === "danger") document.getElementById("title")?.focus({ preventScroll: true });
     });
   };
-  return html`<dialog ref=${dialog} aria-label=${title} closedby=${ignoresEscape ? "none" : "closerequest"}
-    onCancel=${(/** @type {Event} */ event) => ignoresEscape && event.preventDefault()} onClose=${onClose}>
+  return html`<dialog ref=${dialog} aria-label=${title} closedby=${staysOpen ? "none" : "closerequest"}
+    onCancel=${(/** @type {Event} */ event) => staysOpen && event.preventDefault()} onClose=${onClose}>
     <form onSubmit=${submit} onInput=${() => setEdited(true)}>
       <h2>${title}</h2>
       ${children} ${change.report}
