@@ -44,6 +44,8 @@ pub struct Backend {
     pub cluster: Arc<Cluster>,
     pub registrations: Arc<Registrations>,
     pub agent: Arc<TestAgent>,
+    /// The DNS server of the latest API.
+    queries: Mutex<Option<Arc<dns::HttpsQueries>>>,
     tasks: Mutex<Option<ClusterTasks>>,
     cluster_tasks: JoinSet<()>,
     _check_results: mpsc::Receiver<check::CheckUpdate>,
@@ -253,6 +255,7 @@ impl Backend {
             agent,
             tasks: Mutex::new(Some(tasks)),
             cluster_tasks,
+            queries: Mutex::default(),
             _check_results: check_results,
         }
     }
@@ -271,7 +274,16 @@ impl Backend {
     pub fn api(&self, settings: Arc<ArcSwap<Settings>>, stop: CancellationToken) -> Arc<Api> {
         let (cluster, registrations) = (self.cluster.clone(), self.registrations.clone());
         let dns = Arc::new(self.dns(stop.clone()));
+        *self.queries.lock().unwrap() = Some(dns.clone());
         Arc::new(Api::new(cluster, registrations, self.agent.clone(), dns, settings, stop))
+    }
+
+    /// Sends a DNS query for the addresses of a name, as a client does.
+    pub async fn look_up(&self, name: &str) {
+        let queries = self.queries.lock().unwrap().clone().expect("the backend has an API");
+        let client = dns::Client { transport: dns::Transport::Tcp, ip: [127, 0, 0, 1].into() };
+        let packet = crate::support::query_packet(1, name, 1);
+        assert!(queries.respond(&packet, &client).await.is_some());
     }
 
     /// Returns a DNS server without listeners, which answers from the catalog of this agent.

@@ -134,6 +134,9 @@ async fn check_routes(mut secured: Secured, prefix: &str) {
         if !path.starts_with(prefix) {
             continue;
         }
+        if path == "/v1/agent/dns/history" {
+            secured.agent().backend.look_up("web.service.consul").await;
+        }
         let is_free = ["any", "token"].contains(&needed);
         let together: Vec<&str> = needed.split('+').collect();
         let mut cases = vec![("none".to_string(), is_free), ("root".to_string(), true)];
