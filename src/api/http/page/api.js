@@ -12,11 +12,11 @@ const RETRY_MIN = 1_000;
 const RETRY_MAX = 30_000;
 /** Longest time for a response, in ms. */
 const TIMEOUT = 30_000;
-/** Time without a response after which the data of the previous one is marked as old, in ms. */
+/** Time after which a request counts as overdue, and the displayed data is marked as old, in ms. */
 const LATE_TIME = 3_500;
-/** Time without any response after which the agent counts as lost, in ms. A busy one may delay single requests longer. */
+/** Time without any response after which the agent counts as lost, in ms. A single overdue request is not enough. */
 const SILENCE_TIME = 8_000;
-/** Time between two loads in a hidden tab, of the data that its title shows, in ms. */
+/** Additional pause between two loads with `whileHidden` while the tab is hidden, in ms. */
 const HIDDEN_PAUSE = 30_000;
 /** Timeout of a read that only decides which view is shown, in ms. */
 const PROBE_TIMEOUT = 5_000;

@@ -86,12 +86,12 @@ export function Dialogs() {
     dialogs.addEventListener("open", (event) => setOpened(/** @type {CustomEvent} */ (event).detail));
   }, []);
   if (!opened) return null;
-  // The browser reports the end of a dialog a little later, when the next one may be open already.
+  // The event `close` is asynchronous, so another dialog may already be open.
   const close = () => setOpened((current) => (current === opened ? null : current));
   return html`<${Agent.Provider} key=${opened} value=${opened.agent}><${Dialog} ...${opened} onClose=${close} /><//>`;
 }
 
-/** The form for signing in is behind the dialog. @param {Failure} error @returns {never} */
+/** Adds advice to the error for a revoked token, because the dialog covers the sign-in form. @param {Failure} error @returns {never} */
 function adviseToCopy(error) {
   if (error.kind !== "unknown-token") throw error;
   throw new Error(`${reasonOf(error)} Copy your text before you close this dialog to sign in again.`);
@@ -112,7 +112,7 @@ function Dialog({ title, action, kind, run, children, place, onClose }) {
   // Escape and Back discard no text, and the dialog waits for the result of its change.
   const staysOpen = isEdited || change.isBusy;
   useLayoutEffect(() => {
-    // The dialog reads and writes in the datacenter of its view, which also shows a new secret.
+    // The URL must not change while the dialog is open, because it selects the datacenter for its requests.
     const onBack = (/** @type {Event} */ event) => event.isTrusted && (staysOpen ? navigate(place) : dialog.current?.close());
     addEventListener("popstate", onBack);
     return () => removeEventListener("popstate", onBack);

@@ -113,7 +113,7 @@ function doubtAbout(name, known, isSource) {
   return `No service "${name}" is known.${/[\s,]/.test(name) ? " Each service needs its own intention." : ""}`;
 }
 
-/** Shows what another client has made of the intention in a dialog. @param {{ shown: Intention }} properties */
+/** Warns in a dialog if another client has changed or deleted the intention. @param {{ shown: Intention }} properties */
 function LaterVersion({ shown }) {
   /** @type {Loaded<Intention>} */
   const { data, error } = useData(pathOf(EXACT, { source: shown.SourceName, destination: shown.DestinationName }));

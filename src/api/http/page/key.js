@@ -34,7 +34,7 @@ function useDraft(name) {
   const set = (/** @type {Version | undefined} */ draft) => {
     if (draft) drafts.set(id, draft);
     else drafts.delete(id);
-    // "Saved" is no longer true.
+    // An edit makes the message "Saved" outdated.
     if (draft) announce("");
     update({});
   };

@@ -6,7 +6,7 @@ import { focusOn } from "./url.js";
 
 const secrets = new EventTarget();
 
-/** Shows a secret in the list that is open now. That may be a later one than that which has opened the dialog. */
+/** Shows a secret in the current list. It sends an event, because Back may have recreated the list. */
 function show(/** @type {string} */ title, /** @type {string} */ text) {
   secrets.dispatchEvent(new CustomEvent("secret", { detail: { title, text } }));
   focusOn("secret");

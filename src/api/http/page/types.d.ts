@@ -21,7 +21,7 @@ type Loaded<T> = {
   /** Whether the data is for an earlier search, filter or page. */
   isOfOtherQuery?: boolean;
 };
-/** The state of a datacenter: a status as for a mark, one word for it, and its reasons. */
+/** The state of a datacenter: the status of its `Mark`, a short label, and the reasons. */
 type Summary = { status: string; label: string; text: string };
 
 interface JSON {

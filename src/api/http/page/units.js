@@ -27,7 +27,7 @@ const DURATION_PART = /(\d+(?:\.\d+)?) ?([smhdw]) ?/g;
 /** Shortest lifetime that the servers accept for a token, in seconds. */
 const LIFETIME_MIN = 60;
 
-/** Converts a lifetime such as `1d12h` for the API, which knows no days, and takes zero for no end. @param {string} typed */
+/** Converts a lifetime such as `1d12h` to seconds. The API has no unit for days, and treats zero as "never expires". @param {string} typed */
 export function lifetimeOf(typed) {
   const text = typed.trim();
   if (text.replace(DURATION_PART, "") !== "")

@@ -23,7 +23,7 @@ export function valueOf(bytes) {
 export function bytesOf({ text, encoding }) {
   if (encoding !== "base64")
     return new TextEncoder().encode(encoding === "crlf" ? text.replaceAll("\n", "\r\n") : text);
-  // The command `base64` breaks its lines. The browser would also skip spaces, and so decode most sentences.
+  // Line breaks are allowed, because the command `base64` prints them. `atob` also ignores spaces, so it would accept prose.
   const joined = text.replaceAll("\n", "");
   if (joined.length % 4 !== 0 || !/^[A-Za-z\d+/]*={0,2}$/.test(joined))
     throw new Error('The value is not valid base64. To save it as you have typed it, choose the format "text".');

@@ -23,7 +23,7 @@ export function useSummary(status) {
   const scope = useHiding(status) === "no" ? "" : " that you may read";
   if (error) return unknown(`the status cannot be read: ${reasonOf(error)}`);
   const isFailing = data?.Verdict === "failing" && !data.OnlyMaintenance;
-  // During an outage, the agent needs long for each status.
+  // A failing verdict remains while the next one is overdue, because the status is slow during an outage.
   if (isLate && !isFailing) return unknown("the agent has not sent a current status");
   if (!data) return undefined;
   if (isFailing) return { status: "critical", label: "Failing", text: failures(data) };
