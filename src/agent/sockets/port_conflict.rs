@@ -175,6 +175,24 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
+    fn only_a_socket_of_another_program_is_a_conflict() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let addr = listener.local_addr().unwrap();
+        assert_eq!(predict(addr), None, "the name of this process begins with lictor");
+
+        let mut other = std::process::Command::new("cat")
+            .stdin(std::process::Stdio::piped())
+            .stdout(std::os::fd::OwnedFd::from(listener))
+            .spawn()
+            .unwrap();
+        // The kernel can skip a row of its table while other tests close sockets.
+        let conflict = (0..20).find_map(|_| predict(addr));
+        other.wait().unwrap();
+        assert!(conflict.as_ref().is_some_and(|text| text.contains("a socket of cat (pid")), "{conflict:?}");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
     fn process_that_uses_a_port_is_found() {
         let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let tcp = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -205,6 +205,7 @@ fn prefix_index_covers_changes_and_deletions() {
     let mut catalog = catalog([set("a/1", ""), set("a/2", ""), set("b", "")]);
     let index = |catalog: &Catalog, prefix: &str| catalog.entries_index(prefix.as_bytes(), |_| true);
     assert_eq!((index(&catalog, "a/"), index(&catalog, "b"), index(&catalog, "")), (2, 3, 3));
+    assert_eq!(catalog.entries_index(b"a/", |key| key != b"a/2"), 1, "a hidden key does not count");
     assert_eq!(index(&catalog, "none"), 3, "an empty prefix range reports the index of the whole store");
     catalog.apply(kv(KvVerb::Delete, "a/2", "")).0.unwrap();
     assert_eq!((index(&catalog, "a/"), catalog.entry_index(b"a/2")), (4, 4));

@@ -7,7 +7,9 @@ use super::{
     OverallStatus::{Failing, Healthy, Unknown},
     Problem, Status,
 };
-use crate::routes::{CheckHistory, FailingCheck, HealthNumbers, ServiceSummary, Time};
+use crate::routes::{
+    CheckHistory, FailingCheck, HealthNumbers, Maintenance, NameOutage, ServiceSummary, Time,
+};
 use lictor_catalog::Level;
 use lictor_cluster::problems::{Code, Severity};
 
@@ -195,4 +197,18 @@ fn services_in_maintenance_are_counted_if_a_server_only_lists_them() {
         facts.folded.maintenance = from_value(json!({"Checks": checks, "Services": services})).unwrap()
     });
     assert_eq!(status.services_in_maintenance, 1);
+}
+
+#[test]
+fn service_in_maintenance_fails_if_its_name_has_no_answer() {
+    let status = judge(|facts| {
+        let numbers = HealthNumbers { instances: 2, passing: 1, critical: 1, maintenance: 1, warning: 0 };
+        facts.folded.services.items =
+            vec![ServiceSummary { name: "web".into(), numbers, ..Default::default() }];
+        facts.folded.maintenance = Some(Maintenance { planned: 1, ..Maintenance::default() });
+        facts.name_outages =
+            vec![NameOutage { service: "web".into(), instances: 2, ..NameOutage::default() }];
+    });
+    assert_eq!((status.service_health.failing, status.services_in_maintenance), (1, 0));
+    assert!(status.service_health.items[0].is_failing() && !status.fails_only_by_maintenance);
 }
