@@ -68,6 +68,10 @@ fn service_fails_since_its_failure_and_not_since_a_maintenance() {
     go(&page, "service=web");
     wait_for_element(&page, ".summary:has-text(\"web-3\") >> text=critical since");
     wait_for_element(&page, ".summary:has-text(\"web-1\") >> text=in maintenance since");
+
+    // A time that cannot be loaded again disappears.
+    page.run("await page.route(/history.checks/, (route) => route.fulfill({ status: 500, body: 'failed' }))");
+    page.run("await page.waitForSelector('.summary .since', { state: 'detached' })");
     let sections = ["Instances", "Used by", "Recent health", "DNS names", "Upstreams and downstreams"];
     wait_for_texts(&page, "section h2", &sections);
 }

@@ -21,8 +21,15 @@ const STATES_MAX = 5;
 
 /** A part of a bar. Later ones cover earlier ones. @typedef {{ status: string, from: number, until: number, why?: string }} Span */
 
-/** Loads the checks of a service or node that fail or flap. @param {Query} subject @returns {CheckHistory[]} */
-export const useCheckHistory = (subject) => useData(pathOf("/v1/health/history/checks", subject)).data?.Checks ?? [];
+/**
+ * Loads the checks of a service or node that fail or flap. Outdated ones are left out, because they appear beside newer data.
+ * @param {Query} subject
+ * @returns {CheckHistory[]}
+ */
+export function useCheckHistory(subject) {
+  const { data, error, isLate } = useData(pathOf("/v1/health/history/checks", subject));
+  return data && !error && !isLate ? data.Checks : [];
+}
 
 /** @param {{ subject: Query, checks: CheckHistory[] }} properties */
 export function Timeline({ subject, checks }) {
