@@ -22,26 +22,26 @@ const NAMED_MAX: usize = 5;
 
 /// Warns of each name that no service has, if a service has a similar one.
 pub async fn warn_of_typos(client: &Client, names: &[&str]) {
-    let services = service_names(client).await;
-    for name in names.iter().filter(|name| !services.iter().any(|service| service == *name)) {
-        if let Some(near) = nearest(name, services.iter().map(String::as_str)) {
-            print_error(format_args!("Warning: no service {name:?} is registered; did you mean {near}?"));
-        }
-    }
+    warn(names, &service_names(client).await, None);
 }
 
 /// Warns of each name that no service has. It is silent if no service is visible, because the token may hide them all.
 pub async fn warn_of_unknown(client: &Client, names: &[&str]) {
     let services = service_names(client).await;
-    if services.iter().all(|service| service == "consul") {
-        return;
+    if services.iter().any(|service| service != "consul") {
+        let advice = "check the name, unless the service comes later or your token may not read it";
+        warn(names, &services, Some(advice));
     }
+}
+
+/// `otherwise` is the advice for a name that resembles none of the services.
+fn warn(names: &[&str], services: &[String], otherwise: Option<&str>) {
     for name in names.iter().filter(|name| !services.iter().any(|service| service == *name)) {
-        let advice = match nearest(name, services.iter().map(String::as_str)) {
-            Some(near) => format!("did you mean {near}?"),
-            None => "check the name, unless the service comes later or your token may not read it".into(),
-        };
-        print_error(format_args!("Warning: no service {name:?} is registered; {advice}"));
+        let near = nearest(name, services.iter().map(String::as_str));
+        let question = near.map(|near| format!("did you mean {near}?"));
+        if let Some(advice) = question.as_deref().or(otherwise) {
+            print_error(format_args!("Warning: no service {name:?} is registered; {advice}"));
+        }
     }
 }
 

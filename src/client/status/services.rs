@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::routes::{CheckHistory, Counts, HealthNumbers, ServiceSummary, Time};
 use lictor_catalog::{HOST_SHUTDOWN, Level, is_maintenance_id};
+use lictor_check::SIDECAR_SUFFIX;
 
 /// The health of a service together with its sidecars.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -106,7 +107,7 @@ impl<'a> InMaintenance<'a> {
 
     /// Returns whether a check belongs to one of the instances, or to its sidecar.
     fn contains(&self, check: &CheckHistory) -> bool {
-        let owner = check.instance.strip_suffix("-sidecar-proxy");
+        let owner = check.instance.strip_suffix(SIDECAR_SUFFIX);
         owner.into_iter().chain([&*check.instance]).any(|id| self.0.contains(&(&*check.node, id)))
     }
 }

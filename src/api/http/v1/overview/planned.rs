@@ -7,6 +7,7 @@ use lictor_catalog::{
     Check, HOST_SHUTDOWN, Health, Instance, ListPart, ListRange, NODE_MAINTENANCE, NodeEntry,
     SERVICE_MAINTENANCE, View, fold,
 };
+use lictor_check::SIDECAR_SUFFIX;
 
 /// The checks that do not pass, divided by whether maintenance mode explains them.
 pub struct DividedChecks<'a> {
@@ -52,7 +53,7 @@ pub fn is_node_in_maintenance(entry: &NodeEntry) -> bool {
 /// Returns whether an instance is critical and in maintenance. A sidecar follows the instance after which it is named.
 pub fn is_in_maintenance(view: &View, instance: &Instance) -> bool {
     let owner = || {
-        let id = instance.service.id.strip_suffix("-sidecar-proxy")?;
+        let id = instance.service.id.strip_suffix(SIDECAR_SUFFIX)?;
         find_instance(view, &instance.node.name, id).filter(|owner| view.has_instance(owner))
     };
     instance.health_without_role() == Health::Critical
