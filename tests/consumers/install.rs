@@ -189,7 +189,7 @@ fn package_is_reproducible() {
 fn package_has_the_notes_to_which_the_manual_links() {
     require!(MOUNTS, "dpkg-deb", "buildah");
     let list = run(Command::new("dpkg-deb").arg("--contents").arg(file(".deb")));
-    for note in ["src/raft/README.md", "src/api/http/page/README.md", "benches/README.md"] {
+    for note in ["src/raft/README.md", "benches/README.md"] {
         assert!(list.contains(&format!("/usr/share/doc/lictor/{note}\n")), "{note}");
     }
 }

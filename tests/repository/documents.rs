@@ -17,7 +17,7 @@ fn pages() -> Vec<(PathBuf, String)> {
     let examples = entries("examples").map(|folder| folder.join("README.md")).filter(|path| path.exists());
     let others = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "examples/README.md"]
         .map(PathBuf::from);
-    let notes = ["benches", "tests/sim", "src/api/http/page", "src/catalog/federation"].map(PathBuf::from);
+    let notes = ["benches", "tests/sim", "src/catalog/federation"].map(PathBuf::from);
     let notes = entries("src").chain(notes).map(|folder| folder.join("README.md"));
     let notes = notes.filter(|path| path.exists());
     let in_folders =
@@ -62,6 +62,25 @@ fn indexes_link_to_each_page_and_each_example() {
         let is_linked = [")", "/"].iter().any(|end| index.contains(&format!("]({name}{end}")));
         assert!(is_linked, "{folder}/README.md has no link to {name}");
     }
+}
+
+#[test]
+fn pages_for_users_link_neither_into_the_source_nor_into_the_tests() {
+    let for_developers = ["docs/development", "docs/architecture.md", "docs/reference/formats.md"];
+    let for_users = ["README.md", "CHANGELOG.md", "docs", "examples"];
+    let mut found = Vec::new();
+    for (page, text) in pages() {
+        let is_in = |places: &[&str]| places.iter().any(|place| page.starts_with(place));
+        if !is_in(&for_users) || is_in(&for_developers) {
+            continue;
+        }
+        for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
+            if ["src/", "tests/"].iter().any(|folder| link.trim_start_matches("../").starts_with(folder)) {
+                found.push(format!("{}: {link}", page.display()));
+            }
+        }
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]
