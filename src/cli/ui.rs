@@ -94,7 +94,7 @@ pub async fn ui(mut client: Client, flags: Ui) -> Outcome {
     match client.ok(Request::get(PAGE_PATH)).await {
         Err(ClientError::Status(403, text)) => {
             let advice = "Run `sudo lictor ui` on a host, for its own agent.";
-            return Err(Failure::new(format!("A browser cannot load the page there: {text}. {advice}")));
+            return Err(Failure::new(format!("A browser cannot load the web UI there: {text}. {advice}")));
         }
         page => {
             if_found(page).context("Error requesting the web UI")?.ok_or_else(|| Failure::new(PAGE_IS_OFF))?

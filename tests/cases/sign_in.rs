@@ -235,7 +235,7 @@ fn command_that_fails_leaves_no_token() {
     let (https, before) = (format!("-http-addr=https://{}:8501", oak.address), objects());
     let authority = format!("-ca-file={}", oak.folder.join("keys/ca.pem").display());
     let failed = ui(&oak, &[&https, &authority, &oak.admin_flag()]);
-    assert!(failed.stderr.contains("A browser cannot load the page") && objects() == before, "{failed:?}");
+    assert!(failed.stderr.contains("A browser cannot load the web UI") && objects() == before, "{failed:?}");
 
     // The agent takes only tokens that expire, and only from callers that could create them.
     let hand_over = |caller: &str, secret: &str| {

@@ -40,7 +40,7 @@ fn one_command_replaces_the_key_on_all_agents() {
     // With the short times of `-dev`, a slow machine would be enough to make a member fail.
     let times = r#"-hcl=gossip_lan { probe_interval = "1s", probe_timeout = "500ms", suspicion_mult = 6 }"#;
     let oak = start("oak", &["-encrypt", ONE, times]);
-    assert!(oak.log().contains("Gossip Encryption: true"), "{}", oak.log());
+    assert!(oak.log().contains("Protection: gossip key\n"), "{}", oak.log());
     let join = format!("-retry-join={}", oak.address);
     let elm = start("elm", &["-encrypt", ONE, times, &join]);
     for agent in [&oak, &elm] {

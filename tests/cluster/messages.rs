@@ -16,10 +16,8 @@ fn missing_servers_are_named_and_each_leader_is_logged() {
             wait_for(text, || Some(status()).filter(|it| it.0.contains(text)), || format!("{:?}", status()));
         assert_eq!(found.2, 1);
     }
-    for row in ["Access Control: enabled (Default Policy: deny)", "Internal RPC TLS: Verify Incoming: true,"]
-    {
-        assert!(oak.log().contains(row), "{}", oak.log());
-    }
+    let row = "Protection: access control (default policy deny), gossip key, TLS between agents (incoming and outgoing)";
+    assert!(oak.log().contains(row), "{}", oak.log());
     elm.start(&join, &["-server", "-bootstrap-expect=2"]);
     elm.wait_for_log("New leader elected");
     let leader = oak.wait_for_voters(&["elm", "oak"]);

@@ -128,7 +128,7 @@ fn listeners_work_as_soon_as_their_address_exists() {
         r#"
 agent -dev -client='127.0.0.1 172.17.0.1' -hcl='lictor { dns { listen = ["172.17.0.1:53"] } }'
 grep -q 'No interface of this machine has the address 172.17.0.1' agent.log
-grep -q 'DNS Listeners: 127.0.0.1:8600 172.17.0.1:8600 172.17.0.1:53$' agent.log
+grep -q ' DNS: 127.0.0.1:8600 172.17.0.1:8600 172.17.0.1:53$' agent.log
 ip address add 172.17.0.1/16 dev lo
 eventually is 127.0.0.1 dig +short @172.17.0.1 oak.node.consul
 is 127.0.0.1 dig +short +tcp @172.17.0.1 oak.node.consul

@@ -15,47 +15,31 @@ use lictor_io::net::{
     tls::{self, ConnectionSettings},
 };
 
+/// Prints who the agent is, where it listens, and how it is protected. Rows without a value are left out.
 pub fn banner(config: &Config, identity: &Identity, activation: &Activation) {
-    let addresses = |port: Option<u16>| port.map_or(-1, i32::from);
-    let first_port = |addrs: &[SocketAddr]| addresses(addrs.first().map(|addr| addr.port()));
-    let mut clients: Vec<String> = Vec::new();
-    let (http_addrs, dns_addrs) = (&config.agent.http_addrs, &config.agent.dns_addrs);
-    for address in http_addrs.iter().chain(dns_addrs) {
-        if !clients.contains(&address.ip().to_string()) {
-            clients.push(address.ip().to_string());
-        }
-    }
-    let (http, dns) = (first_port(http_addrs), first_port(dns_addrs));
-    let (https_addrs, tls) =
-        (activation.https_addrs(&config.agent.https_addrs), &config.agent.reloadable.tls);
-    let https = first_port(&https_addrs);
-    let acls = config.agent.acls.as_ref();
-    let acls = acls.map(|acls| format!("enabled (Default Policy: {})", acls.default_policy.as_str()));
-    let encryption = &config.agent.encryption;
-    let keyring = encryption.keyring.as_ref();
-    let encrypted = encryption.key.is_some() || keyring.is_some_and(|file| file.exists());
-    let wan = identity.serf_wan_port.filter(|_| identity.server);
-    let wan = wan.map(|port| format!(", WAN: {port}")).unwrap_or_default();
+    let role = if config.server { "a server" } else { "a client agent" };
     let rows = [
-        ("Version", format!("'{COMPATIBLE_VERSION}' (lictor {})", env!("CARGO_PKG_VERSION"))),
-        ("Node ID", format!("'{}'", identity.node_id)),
-        ("Node name", format!("'{}'", identity.node_name)),
-        ("Datacenter", format!("'{}' (Segment: '<all>')", identity.datacenter)),
-        ("Server", format!("{} (Bootstrap: {})", config.server, config.may_bootstrap)),
-        ("Client Addr", format!("[{}] (HTTP: {http}, HTTPS: {https}, DNS: {dns})", clients.join(" "))),
-        ("Cluster Addr", format!("{} (LAN: {}{wan})", identity.advertise, identity.serf_lan_port)),
-        ("DNS Listeners", dns_listeners(&config.agent, activation)),
-        ("Access Control", acls.unwrap_or_else(|| "disabled".into())),
-        ("Gossip Encryption", encrypted.to_string()),
-        ("Internal RPC TLS", rpc_tls(&config.agent.reloadable.tls)),
-        ("HTTPS", tls_listener(!https_addrs.is_empty(), &tls.https)),
-        ("gRPC TLS", tls_listener(!config.agent.grpc_tls_addrs.is_empty(), &tls.grpc)),
+        ("Node", format!("{}, {role} in {}", identity.node_name, identity.datacenter)),
+        ("Gossip", gossip_listeners(identity)),
+        ("DNS", dns_listeners(&config.agent, activation)),
+        ("HTTP API", http_listeners(&config.agent, activation)),
+        ("Protection", protection(&config.agent)),
     ];
-    report("==> Starting Consul agent...");
-    for (label, value) in rows {
-        report(format!("{label:>22}: {value}"));
+    let version = env!("CARGO_PKG_VERSION");
+    report(format!("==> Starting lictor {version}, compatible with Consul {COMPATIBLE_VERSION}"));
+    for (label, value) in rows.iter().filter(|(_, value)| !value.is_empty()) {
+        report(format!("{label:>14}: {value}"));
     }
+    // Tools that start Consul wait for this line.
     report("\n==> Log data will now stream in as it occurs:\n");
+}
+
+fn gossip_listeners(identity: &Identity) -> String {
+    let own = SocketAddr::new(identity.advertise, identity.serf_lan_port);
+    match identity.serf_wan_port {
+        Some(port) if identity.server => format!("{own}, and port {port} between datacenters"),
+        _ => own.to_string(),
+    }
 }
 
 /// Lists all addresses at which the agent answers DNS queries.
@@ -66,33 +50,44 @@ fn dns_listeners(settings: &Settings, activation: &Activation) -> String {
     let https = activation.https_addrs(&settings.https_addrs).into_iter().filter(|_| has_dns);
     let all: Vec<String> =
         plain.chain(tls).chain(https.map(|addr| format!("https://{addr}/dns-query"))).collect();
-    if all.is_empty() { "none".into() } else { all.join(" ") }
+    all.join(" ")
 }
 
-/// Describes how the requests between agents are secured.
-fn rpc_tls(settings: &tls::Settings) -> String {
-    let ConnectionSettings { verify_incoming, verify_outgoing, verify_server_hostname, identity, .. } =
-        &settings.internal_rpc;
-    let certificate = match identity {
-        _ if settings.auto_encrypt.requests => "auto_encrypt".into(),
-        Some(files) => files.certificate.display().to_string(),
-        None if *verify_outgoing => "none".into(),
-        None => return "disabled".into(),
-    };
-    format!(
-        "Verify Incoming: {verify_incoming}, Verify Outgoing: {verify_outgoing}, Verify Server Hostname: {verify_server_hostname}, Certificate: {certificate}"
-    )
+fn http_listeners(settings: &Settings, activation: &Activation) -> String {
+    let plain = settings.http_addrs.iter().map(|addr| format!("http://{addr}"));
+    let https =
+        activation.https_addrs(&settings.https_addrs).into_iter().map(|addr| format!("https://{addr}"));
+    let sockets = settings.http_sockets.iter().map(|socket| format!("unix://{}", socket.path.display()));
+    Vec::from_iter(plain.chain(https).chain(sockets)).join(" ")
 }
 
-fn tls_listener(is_open: bool, settings: &ConnectionSettings) -> String {
-    if is_open {
-        format!("enabled (Verify Incoming: {})", settings.verify_incoming)
-    } else {
-        "disabled".into()
+fn protection(settings: &Settings) -> String {
+    let mut parts = Vec::new();
+    if let Some(acls) = &settings.acls {
+        parts.push(format!("access control (default policy {})", acls.default_policy.as_str()));
+    }
+    let encryption = &settings.encryption;
+    if encryption.key.is_some() || encryption.keyring.as_ref().is_some_and(|file| file.exists()) {
+        parts.push("gossip key".into());
+    }
+    if let Some(directions) = rpc_tls(&settings.reloadable.tls) {
+        parts.push(format!("TLS between agents ({directions})"));
+    }
+    if parts.is_empty() { "none".into() } else { parts.join(", ") }
+}
+
+/// Returns which connections between agents must use TLS. `None` if the agent does not use it at all.
+fn rpc_tls(settings: &tls::Settings) -> Option<&'static str> {
+    let ConnectionSettings { verify_incoming, verify_outgoing, identity, .. } = &settings.internal_rpc;
+    match (verify_incoming, verify_outgoing) {
+        (true, true) => Some("incoming and outgoing"),
+        (true, false) => Some("incoming"),
+        (false, true) => Some("outgoing"),
+        (false, false) => identity.is_some().then_some("optional"),
     }
 }
 
-/// Returns the first commands to try with an agent in dev mode, and the URL of its page.
+/// Returns the first commands to try with an agent in dev mode, and the URL of its web UI.
 pub fn first_steps(config: &Config, http: SocketAddr) -> String {
     let http = reachable_address(http);
     let is_default = http == SocketAddr::from((Ipv4Addr::LOCALHOST, 8500));
@@ -104,7 +99,7 @@ pub fn first_steps(config: &Config, http: SocketAddr) -> String {
         None => String::new(),
     };
     format!(
-        "\n==> Try this in a second terminal, or open the page:\n\n    lictor status{option}\n    lictor explain{option} {service}.service.{}{page}\n",
+        "\n==> Try this in a second terminal, or open the web UI:\n\n    lictor status{option}\n    lictor explain{option} {service}.service.{}{page}\n",
         dns.domain.trim_end_matches('.')
     )
 }
