@@ -19,9 +19,9 @@ pub struct Log {
 const FILE_NAME: &str = "consul.log";
 const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-pub fn read(top: &mut Fields, default_level: &str) -> Log {
+pub fn read(top: &mut Fields) -> Log {
     Log {
-        level: read_level(top).unwrap_or_else(|| default_level.into()),
+        level: read_level(top).unwrap_or_else(|| "INFO".into()),
         json: top.bool("log_json").unwrap_or(false),
         file: read_file(top, "log_", FILE_NAME),
         syslog: read_syslog(top),

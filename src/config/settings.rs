@@ -167,7 +167,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         files: Default::default(),
         texts: None,
         skip_leave_on_interrupt: top.bool("skip_leave_on_interrupt").unwrap_or(server),
-        log: log::read(&mut top, if dev { "DEBUG" } else { "INFO" }),
+        log: log::read(&mut top),
         watches: watches::read(&mut top),
         pid_file: top.non_empty_text("pid_file").map(PathBuf::from),
         warnings: Vec::new(),

@@ -13,6 +13,28 @@ use crate::support::{
     self, Agent, DEADLINE, Folder, ask, examples, has, lictor_path, piped, require, run, run_cli, wait_for,
 };
 
+#[test]
+fn agent_in_dev_mode_introduces_itself_and_logs_no_queries() {
+    let agent = Agent::start(&["-dev", "-node=oak"]);
+    agent.answers("oak.node.consul.", RecordType::A);
+    agent.wait_for_log("or open the web UI");
+    let expected = format!(
+        "==> Starting lictor {}, compatible with Consul 1.16.4
+          Node: oak, a server in dc1
+        Gossip: {address}:8301, and port 8302 between datacenters
+           DNS: {address}:8600
+      HTTP API: http://{address}:8500
+    Protection: none
+
+==> Log data will now stream in as it occurs:",
+        env!("CARGO_PKG_VERSION"),
+        address = agent.address
+    );
+    let log = agent.log();
+    assert!(log.contains(&expected) && log.contains("Consul agent running!"), "{log}");
+    assert!(!log.contains("[DEBUG]"), "{log}");
+}
+
 /// Uses the first example of the README.
 #[test]
 fn first_example_of_the_readme_works() {
