@@ -127,7 +127,10 @@ fn requests_about_the_datacenter_are_forwarded_to_a_server() {
     let large = "x".repeat(600 * 1024);
     let (status, text) = elm.request("PUT", "/v1/kv/large", &large);
     assert_eq!(status, 413, "{text}");
-    assert!(text.contains("too large, max size: 524288 bytes"), "{text}");
+    assert!(
+        text.contains("too large, max size: 524288 bytes. To accept more, raise limits.kv_max_value_size."),
+        "{text}"
+    );
     // The complete list is forwarded.
     for n in 0..300 {
         let body = format!(

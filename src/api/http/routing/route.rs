@@ -123,7 +123,7 @@ pub enum Enterprise {
 pub struct BodyRule {
     /// Maximum size. A larger body is answered with status 413, and the connection is closed.
     pub bytes_max: fn(&Limits) -> usize,
-    /// The part of Consul's documentation that describes this limit. Empty if there is none.
+    /// The configuration key of this limit. Empty if there is none.
     pub limit_name: &'static str,
     /// The handler reads the body as a stream of any size; see [`Call::stream`].
     pub is_streamed: bool,

@@ -59,22 +59,19 @@ impl Body for RequestBody {
     }
 }
 
-/// The page to which the error for a large body refers.
-const LIMITS_URL: &str = "https://www.consul.io/docs/agent/config/config-files";
-
 /// Time in which a large body must grow by [`SMALL_BYTES_MAX`]. A slower client gives up its permit until it has sent all.
 const STALL_WAIT: Duration = Duration::from_millis(250);
 
 /// Reads a whole body.
 ///
 /// # Errors
-/// Fails if the body is larger than `bytes_max` or incomplete. `see` is the anchor that documents the limit in
-/// [`LIMITS_URL`].
-pub async fn read<B>(request: Request<B>, bytes_max: usize, see: &str) -> Result<Bytes, HttpError>
+/// Fails if the body is larger than `bytes_max` or incomplete. `key` names the setting of that limit, and is empty
+/// if there is none.
+pub async fn read<B>(request: Request<B>, bytes_max: usize, key: &str) -> Result<Bytes, HttpError>
 where
     B: Body<Data = Bytes, Error: Into<AnyError>>,
 {
-    Ok(read_into(None, request, bytes_max, see).await?.0)
+    Ok(read_into(None, request, bytes_max, key).await?.0)
 }
 
 /// Works like [`read`], but a large body waits until it fits into `budget`. The caller holds the permit until the request is answered.
@@ -82,7 +79,7 @@ pub async fn read_into<'a, B>(
     budget: Option<&'a BodyBudget>,
     request: Request<B>,
     bytes_max: usize,
-    see: &str,
+    key: &str,
 ) -> Result<(Bytes, Option<SemaphorePermit<'a>>), HttpError>
 where
     B: Body<Data = Bytes, Error: Into<AnyError>>,
@@ -90,10 +87,10 @@ where
     let declared =
         request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     if let Some(bytes) = declared.filter(|bytes: &u64| *bytes > bytes_max as u64) {
-        return Err(too_large(&bytes.to_string(), bytes_max, see));
+        return Err(too_large(&bytes.to_string(), bytes_max, key));
     }
     let frames = pin!(Limited::new(request.into_body(), bytes_max));
-    let mut reader = Reader { frames, body: BytesMut::new(), has_ended: false, bytes_max, see };
+    let mut reader = Reader { frames, body: BytesMut::new(), has_ended: false, bytes_max, key };
     reader.read_beyond(if budget.is_some() { SMALL_BYTES_MAX } else { usize::MAX }).await?;
     let permit = match budget.filter(|_| !reader.has_ended) {
         Some(budget) => {
@@ -111,7 +108,7 @@ struct Reader<'a, B> {
     body: BytesMut,
     has_ended: bool,
     bytes_max: usize,
-    see: &'a str,
+    key: &'a str,
 }
 
 impl<B: Body<Data = Bytes, Error: Into<AnyError>>> Reader<'_, B> {
@@ -127,7 +124,7 @@ impl<B: Body<Data = Bytes, Error: Into<AnyError>>> Reader<'_, B> {
                     return Err(too_large(
                         &format!("more than {}", self.bytes_max),
                         self.bytes_max,
-                        self.see,
+                        self.key,
                     ));
                 }
                 Some(Err(error)) => return Err(HttpError::bad(format!("Request decode failed: {error}"))),
@@ -165,9 +162,9 @@ impl<B: Body<Data = Bytes, Error: Into<AnyError>>> Reader<'_, B> {
     }
 }
 
-fn too_large(bytes: &str, bytes_max: usize, see: &str) -> HttpError {
-    let see = if see.is_empty() { String::new() } else { format!(" See {LIMITS_URL}{see}.") };
-    let text = format!("Request body({bytes} bytes) too large, max size: {bytes_max} bytes.{see}");
+fn too_large(bytes: &str, bytes_max: usize, key: &str) -> HttpError {
+    let advice = if key.is_empty() { String::new() } else { format!(" To accept more, raise {key}.") };
+    let text = format!("Request body({bytes} bytes) too large, max size: {bytes_max} bytes.{advice}");
     HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
 }
 

@@ -18,7 +18,7 @@ use lictor_io::net::percent::encode_path;
 
 const VALUE: BodyRule = BodyRule {
     bytes_max: |limits| limits.kv_value_bytes_max,
-    limit_name: "#kv_max_value_size",
+    limit_name: "limits.kv_max_value_size",
     ..BodyRule::DEFAULT
 };
 

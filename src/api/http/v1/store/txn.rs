@@ -20,7 +20,7 @@ use lictor_rpc::ErrorKind;
 
 const BATCH: BodyRule = BodyRule {
     bytes_max: |limits| limits.txn_bytes_max.max(limits.kv_value_bytes_max),
-    limit_name: "#txn_max_req_len",
+    limit_name: "limits.txn_max_req_len",
     ..BodyRule::DEFAULT
 };
 
