@@ -331,7 +331,7 @@ async fn certificate_is_verified_for_the_configured_server_name() {
     assert_eq!(named, ('p', format!("HTTP GET https://{address}/: 200 OK Output: ")));
     let other = CheckSpec { tls_server_name: text("other.test"), ..https };
     let (status, output) = run_probe_with(&trusting_context(), other.clone()).await;
-    assert_eq!((status, output.contains("not valid for name")), ('c', true), "{output}");
+    assert!(status == 'c' && output.contains("not other.test; set tls_server_name in the check"), "{output}");
     let skipped = run_probe(CheckSpec { tls_skip_verify: Some(true), ..other }).await;
     assert_eq!(skipped.0, 'p', "{}", skipped.1);
     let requests = timeout(LIMIT, served).await.unwrap().unwrap();

@@ -7,7 +7,7 @@ use std::{
 };
 
 use nix::net::if_::if_nametoindex;
-use rustls::{AlertDescription, Error, InvalidMessage, pki_types::ServerName};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, pki_types::ServerName};
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
@@ -18,7 +18,10 @@ use super::{
     tls::{Protocol, Trust},
 };
 use crate::Tls;
-use lictor_io::net::{self, tls::explain_unsupported};
+use lictor_io::net::{
+    self,
+    tls::{certificate_error, explain_unsupported},
+};
 
 /// A plain or TLS connection.
 pub type Stream = Either<net::Stream, Box<TlsStream<net::Stream>>>;
@@ -104,6 +107,10 @@ fn display_tls_error(error: &io::Error) -> String {
     match tls_error(error) {
         Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             "tls: first record does not look like a TLS handshake".into()
+        }
+        Some(Error::InvalidCertificate(error @ CertificateError::NotValidForNameContext { .. })) => {
+            let names = certificate_error(error);
+            format!("tls: {names}; set tls_server_name in the check to a name that the certificate has")
         }
         Some(inner) => format!("tls: {}", explain_unsupported(inner).unwrap_or_else(|| inner.to_string())),
         None if error.kind() == io::ErrorKind::UnexpectedEof => "EOF".into(),
