@@ -318,7 +318,10 @@ fn read_handler(fields: &mut Fields) -> Option<Handler> {
                 return Some(Handler::Program(["/bin/sh".into(), "-c".into(), command].into()));
             }
             _ if http.is_some() => error(fields, "http_handler_config needs handler_type = \"http\""),
-            _ => error(fields, "Must define a watch handler; set args to a program and its arguments"),
+            _ => error(
+                fields,
+                "Must define a watch handler; to run a program, set args; to call a URL, set handler_type = \"http\" and http_handler_config.path",
+            ),
         },
         Some(other) => {
             error(fields, &format!("unknown handler_type {other:?}; expected \"script\" or \"http\""))
