@@ -117,7 +117,7 @@ pub async fn maint(client: Client, arguments: Maint) -> Outcome {
     if !service.is_empty() && !enable && !disable {
         return Err(Failure::new("Service requires either -enable or -disable"));
     }
-    let agent = client.agent_info().await.context("Error querying Consul agent")?;
+    let agent = client.agent_info().await.context("Error querying the agent")?;
     if !enable && !disable {
         return list(&client, &value_text(&agent["Config"]["NodeName"])).await;
     }

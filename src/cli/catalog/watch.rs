@@ -92,7 +92,7 @@ pub async fn watch(mut client: Client, mut arguments: Watch) -> Outcome {
         return Err(Failure::new(ONLY_AGENTS));
     }
     // Report a failed connection at once. After this, errors only cause retries.
-    client.agent_info().await.context("Error querying Consul agent")?;
+    client.agent_info().await.context("Error querying the agent")?;
     follow(&client, &arguments, &target).await
 }
 

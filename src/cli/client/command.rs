@@ -51,7 +51,7 @@ impl<T: Args> WithAgent<T> {
 impl<T: Args> WithServers<T> {
     /// Runs the command with a client for the agent.
     pub fn run(self, command: impl AsyncFnOnce(Client, T) -> Outcome) -> Outcome {
-        let client = Client::new(self.agent, self.servers).context("Error connecting to Consul agent")?;
+        let client = Client::new(self.agent, self.servers).context("Error connecting to the agent")?;
         let hint = client.hint.clone();
         hint.follow(block_on(Box::pin(command(client, self.arguments))))
     }

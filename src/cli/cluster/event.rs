@@ -42,7 +42,7 @@ pub async fn event(client: Client, arguments: Event) -> Outcome {
         Regex::new(&lictor_catalog::pattern::translate(text.as_deref().unwrap_or("")))
             .context(&format!("Failed to compile {filter} filter regexp"))?;
     }
-    client.agent_info().await.context("Error querying Consul agent")?;
+    client.agent_info().await.context("Error querying the agent")?;
     let request = Request::put(format!("/v1/event/fire/{name}"))
         .with_any("node", node)
         .with_any("service", service)

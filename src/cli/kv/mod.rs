@@ -134,7 +134,7 @@ fn clean(key: &str) -> String {
     clean_path(&format!("/{key}")).trim_start_matches('/').into()
 }
 
-const QUERY_ERROR: &str = "Error querying Consul agent";
+const QUERY_ERROR: &str = "Error querying the agent";
 
 pub async fn get(client: Client, arguments: Get) -> Outcome {
     let Get { recurse, keys, base64, .. } = arguments;

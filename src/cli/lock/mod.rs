@@ -70,7 +70,7 @@ pub async fn lock(client: Client, arguments: Lock) -> Outcome {
     if arguments.limit == 0 {
         return Err(Failure::new("Lock holder limit must be positive"));
     }
-    client.agent_info().await.context("Error querying Consul agent")?;
+    client.agent_info().await.context("Error querying the agent")?;
     let prefix = prefix.trim_matches('/');
     let name = format!("Consul lock for '{}' at '{prefix}'", arguments.program.join(" "));
     let name = arguments.name.as_deref().unwrap_or(&name);

@@ -119,7 +119,7 @@ pub async fn save(client: Client, Save { append_filename, file }: Save) -> Outco
 
 /// Adds facts about the agent to a file name, for example `b-1.16.4-dc1-oak-leader.snap`.
 async fn named_file(client: &Client, file: &Path, parts: &str) -> Result<PathBuf, Failure> {
-    let agent = client.agent_info().await.context("Error querying Consul agent")?;
+    let agent = client.agent_info().await.context("Error querying the agent")?;
     let mut name = file.file_stem().unwrap_or_default().to_os_string();
     for part in parts.split(',').map(str::trim) {
         let part = match part {
