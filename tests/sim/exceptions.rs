@@ -58,6 +58,7 @@ exceptions! {
     DeniedWrite: Choice("reference/stale-responses.md", "Denied writes cause no report"),
     JoinNeedsTcp: Choice("reference/stale-responses.md", "An agent that starts gets its list of members over TCP"),
     HostMissesNewKey: Choice("reference/secrets.md", "A host that can open no connection to a server in that time counts as failed until it can"),
+    WrittenFailure: KnownDefect("An agent that sees no leader, even in gossip, can keep an instance in stale responses after its host has written the failure."),
     TwoSurvivors: KnownDefect("If all but two members die together, a dead host or a failed instance can stay in stale responses for up to 60 s."),
     ClientKeepsBlockedServer: KnownDefect("A client agent keeps a server that cannot open connections, so HTTP for another datacenter fails."),
     RedialsForOlderReplica: KnownDefect("If all servers restart with an older replica of an unreachable datacenter, up to 100 client agents connect every second."),

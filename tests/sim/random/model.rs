@@ -360,7 +360,7 @@ impl Model {
                 (self.uninformed.contains(&at), Exception::JoinNeedsTcp),
                 (self.may_have_mixed_keys(&facts.hosts[at].datacenter), Exception::HostMissesNewKey),
                 (awaits_list && can_announce, Exception::ChangeOnItsWay),
-                (awaits_list, Exception::NoWorkingServers),
+                (awaits_list, Exception::WrittenFailure),
             ]))
         };
         let is_dead = !(is_healthy || has_agent && facts.hosts[host].is_starting);
