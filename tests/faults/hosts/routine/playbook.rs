@@ -15,6 +15,8 @@ use crate::{
     support::{DEADLINE, Finished, Folder, Process, installed, piped, poll, repository, require},
 };
 
+/// The version of `previous.deb`.
+const PREVIOUS: &str = "0.4.0";
 const NAMES: [&str; 6] = ["oak", "elm", "yew", "far", "ash", "fir"];
 /// Prints all secrets that the primary datacenter has.
 const SECRETS: &str = "lictor invite -list; lictor acl token list; cat /run/*.invitation";
@@ -74,7 +76,7 @@ fn playbook_sets_two_datacenters_up_twice_and_upgrades_them_without_a_failed_req
 
 #[test]
 #[ignore = "a step of each release"]
-fn playbook_upgrades_the_previous_release_without_a_failed_request_or_write() {
+fn playbook_upgrades_the_previous_release_and_the_way_back_fails_no_request_or_write() {
     require!("ssh", "ssh-keygen");
     let Some(ansible) = installed("clients/ansible").filter(|_| packages::add_previous()) else { return };
     let [set_up, upgrade] = &commands();
@@ -114,6 +116,17 @@ fn playbook_upgrades_the_previous_release_without_a_failed_request_or_write() {
         for host in &fleet.hosts {
             host.wait_for("lictor status", &format!("lictor {} on all agents", env!("CARGO_PKG_VERSION")));
             fleet.wait_for_requests(5, |request| request.client == host.name);
+        }
+
+        let steps = downgrade_steps();
+        for host in fleet.hosts.iter().rev() {
+            for line in &steps {
+                host.type_line(line, "").success();
+            }
+        }
+        for host in &fleet.hosts {
+            host.wait_for("lictor status", &format!("lictor {PREVIOUS} on all agents"));
+            fleet.wait_for_requests(5, |request| request.client == host.name);
             loops.iter().for_each(|(name, _)| end_loop(host, name));
         }
         assert!(fleet.failures(start).is_empty(), "{:?}", fleet.failures(start));
@@ -125,6 +138,16 @@ fn commands() -> [String; 2] {
     let readme = fs::read_to_string(repository().join("examples/ansible/README.md")).unwrap();
     let lines = readme.lines().filter_map(|line| line.strip_prefix("$ "));
     Vec::from_iter(lines.map(String::from)).try_into().expect("the README has two commands")
+}
+
+/// Returns the commands of "Downgrade" in the manual, with the path that the package has on the hosts.
+fn downgrade_steps() -> Vec<String> {
+    let page = fs::read_to_string(repository().join("docs/operate/upgrade.md")).unwrap();
+    let (_, section) = page.split_once("\n## Downgrade\n").unwrap();
+    let package = format!("./lictor_{PREVIOUS}_amd64.deb");
+    assert!(section.contains(&package), "{section}");
+    let lines = section.lines().filter_map(|line| line.strip_prefix("$ "));
+    lines.map(|line| line.replace(&package, "/packages/previous.deb")).collect()
 }
 
 fn boot_inventory(lab: &Lab) -> Fleet<'_> {
