@@ -26,6 +26,7 @@ mod lock;
 mod operator;
 mod output;
 mod prometheus;
+mod service_hint;
 mod service_name;
 mod tls;
 mod traffic;
@@ -136,15 +137,15 @@ fn run_command(root: &clap::Command, selected: &clap::Command, names: &[String],
         Ok(matches) => matches,
         Err(FlagError::Help) => return print(help::command_help(selected)),
         Err(error) => {
-            let similar = match &error {
+            let hint = match &error {
                 FlagError::Unknown(name) => {
                     let flags = selected.get_arguments().filter_map(Arg::get_long);
-                    nearest(name, flags).map(|flag| format!("-{flag}"))
+                    nearest(name, flags).map(|flag| format!("; did you mean -{flag}?"))
                 }
-                FlagError::TooMany { found: 1, .. } => with_service_flag(root, names, rest),
+                FlagError::TooMany { found: 1, .. } => service_hint::find(root, selected, names, rest),
                 _ => None,
             };
-            let hint = similar.map_or(String::new(), |words| format!("; did you mean {words}?"));
+            let hint = hint.unwrap_or_default();
             let name = help::full_name(selected);
             return Err(Failure::new(format!("{error}{hint}\nSee `lictor {name} -help` for all flags.")));
         }
@@ -153,30 +154,6 @@ fn run_command(root: &clap::Command, selected: &clap::Command, names: &[String],
     command.run().map_err(|failure| match failure.with_help {
         true => Failure::new(format!("{}\n{}", failure.text, help::command_help(selected)).trim_start()),
         false => failure,
-    })
-}
-
-/// Returns the command line that is valid if one of its words is meant as the value of `-service`. If the other words
-/// need quotes or may have a secret, it returns only that flag.
-fn with_service_flag(root: &clap::Command, names: &[String], rest: &[String]) -> Option<String> {
-    if rest.iter().any(|word| word.starts_with("-service") || word.starts_with("--service")) {
-        return None;
-    }
-    let is_plain = |word: &String| {
-        !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_=.:/".contains(c))
-    };
-    // In `-enable true`, the word is meant as the value of the switch.
-    let may_be_name =
-        |word: &String| is_plain(word) && !word.starts_with('-') && config::parse_bool("", word).is_err();
-    (0..rest.len()).filter(|at| may_be_name(&rest[*at])).find_map(|at| {
-        let mut words = rest.to_vec();
-        words[at].insert_str(0, "-service=");
-        config::parse(root.clone(), names, &words).ok()?;
-        if words.iter().all(|word| is_plain(word) && !word.contains("-token")) {
-            Some(format!("`lictor {} {}`", names.join(" "), words.join(" ")))
-        } else {
-            Some(words.swap_remove(at))
-        }
     })
 }
 
