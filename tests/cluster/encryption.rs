@@ -36,6 +36,12 @@ fn lan(agent: &Agent) -> Value {
 }
 
 #[test]
+fn banner_says_that_a_key_is_not_enforced() {
+    let oak = start("oak", &["-encrypt", ONE, "-hcl=encrypt_verify_incoming = false"]);
+    assert!(oak.log().contains("Protection: gossip key (optional)\n"), "{}", oak.log());
+}
+
+#[test]
 fn one_command_replaces_the_key_on_all_agents() {
     // With the short times of `-dev`, a slow machine would be enough to make a member fail.
     let times = r#"-hcl=gossip_lan { probe_interval = "1s", probe_timeout = "500ms", suspicion_mult = 6 }"#;

@@ -68,10 +68,14 @@ fn protection(settings: &Settings) -> String {
     }
     let encryption = &settings.encryption;
     if encryption.key.is_some() || encryption.keyring.as_ref().is_some_and(|file| file.exists()) {
-        parts.push("gossip key".into());
+        let is_enforced = encryption.verify_incoming && encryption.verify_outgoing;
+        parts.push(if is_enforced { "gossip key" } else { "gossip key (optional)" }.into());
     }
     if let Some(directions) = rpc_tls(&settings.reloadable.tls) {
         parts.push(format!("TLS between agents ({directions})"));
+    }
+    if !settings.https_addrs.is_empty() && settings.reloadable.tls.https.verify_incoming {
+        parts.push("client certificates for HTTPS".into());
     }
     if parts.is_empty() { "none".into() } else { parts.join(", ") }
 }
