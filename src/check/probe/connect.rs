@@ -108,12 +108,31 @@ fn display_tls_error(error: &io::Error) -> String {
         Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             "tls: first record does not look like a TLS handshake".into()
         }
-        Some(Error::InvalidCertificate(error @ CertificateError::NotValidForNameContext { .. })) => {
-            let names = certificate_error(error);
-            format!("tls: {names}; set tls_server_name in the check to a name that the certificate has")
+        Some(Error::InvalidCertificate(
+            error @ CertificateError::NotValidForNameContext { presented, .. },
+        )) => {
+            let advice = if presented.is_empty() {
+                "issue the certificate again, with the name in subjectAltName"
+            } else {
+                "set tls_server_name in the check to a name that the certificate has"
+            };
+            format!("tls: {}; {advice}", certificate_error(error))
         }
         Some(inner) => format!("tls: {}", explain_unsupported(inner).unwrap_or_else(|| inner.to_string())),
         None if error.kind() == io::ErrorKind::UnexpectedEof => "EOF".into(),
         None => format!("tls: {}", error_cause(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificate_without_names_must_be_issued_again() {
+        let expected = ServerName::try_from("web.test").unwrap();
+        let error = CertificateError::NotValidForNameContext { expected, presented: Vec::new() };
+        let text = display_tls_error(&io::Error::other(Error::InvalidCertificate(error)));
+        assert!(text.ends_with("issue the certificate again, with the name in subjectAltName"), "{text}");
     }
 }
