@@ -36,7 +36,7 @@ fn wan(call: &Call) -> bool {
 
 async fn members(call: Call) -> Outcome {
     if call.query.get("segment").is_some_and(|segment| segment != "_all") {
-        return Err(HttpError::failed("Network segments are not supported in this version of Consul"));
+        return Err(HttpError::failed("Network segments are not supported"));
     }
     let filter = call.filter::<AgentMember>()?;
     let Some(members) = call.api.agent.members(wan(&call)) else {
