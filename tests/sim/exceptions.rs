@@ -51,7 +51,7 @@ exceptions! {
     RemovedVoter: Choice("operate/members.md", "The leader removes a failed server from the Raft peers"),
     ExitAfterFailedSync: Choice("reference/membership.md", "The server exits, because it cannot know what its disk has stored"),
     OldStoredReplica: Choice("operate/members.md", "A power failure loses the changes since the replica was last saved"),
-    ClientLosesOtherDatacenter: Choice("connect/dns.md", "Other queries are forwarded, and fail while `south` cannot be reached"),
+    ClientLosesOtherDatacenter: Choice("connect/dns.md", "the agent forwards each query to a server, and the query fails while `south` cannot be reached"),
     AuditLineNearCrash: Choice("reference/audit-lines.md", "The lines of its last requests are then missing"),
     UnsignedReport: Choice("operate/outages.md", "Without signatures, only DNS and gRPC in the same datacenter follow a report"),
     ReportOnlyRemoves: Choice("operate/outages.md", "Such a report can only remove instances, because it bypasses access control"),
