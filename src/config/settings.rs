@@ -174,7 +174,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
     };
     take_unsupported(&mut top, TOP_LEVEL);
     if top.take("segment").is_some() {
-        top.error("segment", "Network segments are not supported");
+        top.error("segment", "Network segments are not supported in this version of lictor");
     }
     top.finish();
     config
