@@ -123,7 +123,7 @@ fn registrations_are_logged() {
 
 #[test]
 fn http_requests_and_dns_queries_are_logged_at_debug() {
-    let agent = Agent::start(&["-dev", "-recursor=127.0.0.1:1"]);
+    let agent = Agent::start(&["-dev", "-log-level=debug", "-recursor=127.0.0.1:1"]);
     assert_eq!(agent.request("GET", "/v1/kv/none?token=s3cret&raw", "").0, 404);
     agent.wait_for_log("url=\"/v1/kv/none?");
     let request = &logged(&agent, "/v1/kv/none")[0];
