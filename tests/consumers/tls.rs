@@ -359,7 +359,9 @@ async fn reload_replaces_certificates_only_if_all_are_valid() {
     require!("curl");
     let certificates = Certificates::create(&["-server", "-server -days 30", "-client"]);
     let file = |more: &str| certificates.hcl(more);
-    let agent = Agent::start_with(&["-dev"], &[("tls.hcl", &file(VERIFY))]);
+    let first = format!("log_level = \"DEBUG\"\n{}", file(VERIFY));
+    let agent = Agent::start_with(&["-dev"], &[("tls.hcl", &first)]);
+    assert!(agent.log().contains(", client certificates for HTTPS\n"), "{}", agent.log());
     let open = certificates.connect(&agent, "h2").await;
     assert!(certificates.presented(&agent).await.contains("days 365\n"));
     certificates.copy("dc1-server-consul-1.pem", "dc1-server-consul-0.pem");
