@@ -5,8 +5,8 @@ use uuid::Uuid;
 
 use lictor_config as config;
 
-/// Returns the end of the error for a surplus argument. It has the whole corrected command, unless the other words need
-/// quotes or may contain a token. `names` select `command` in `root`, and `words` follow them.
+/// Returns advice to append to the error for a surplus argument. The advice has the whole corrected command, unless a word
+/// needs quotes or may contain a token. `names` select `command` in `root`, and `words` follow them.
 pub fn find(root: &Command, command: &Command, names: &[String], words: &[String]) -> Option<String> {
     if words.iter().any(|word| word.starts_with('-') && word.trim_start_matches('-').starts_with("service")) {
         return None;

@@ -15,7 +15,7 @@ use lictor_io::net::{
     tls::{self, ConnectionSettings},
 };
 
-/// Prints who the agent is, where it listens, and how it is protected. Rows without a value are left out.
+/// Prints the name, role, listeners and protection of the agent. Rows without a value are left out.
 pub fn banner(config: &Config, identity: &Identity, activation: &Activation) {
     let role = if config.server { "a server" } else { "a client agent" };
     let rows = [
