@@ -297,6 +297,8 @@ pub enum Protocol {
     Inherited { needs_tcp: bool },
     /// The same for the resolver of this host that forwards to the agent. It gets only the host names in the agent's records.
     HostStub,
+    /// Only TCP.
+    Tcp,
     /// DNS over TLS. The recursor must have a certificate for this name.
     Tls(ServerName<'static>),
     /// DNS over HTTPS at this URL. The recursor must have a certificate for this name.
@@ -320,7 +322,9 @@ impl fmt::Display for Recursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let addr = self.addr;
         match &self.protocol {
-            Protocol::Plain | Protocol::HostStub | Protocol::Inherited { .. } => write!(f, "{addr}"),
+            Protocol::Plain | Protocol::Tcp | Protocol::HostStub | Protocol::Inherited { .. } => {
+                write!(f, "{addr}")
+            }
             Protocol::Tls(ServerName::IpAddress(_)) => write!(f, "tls://{addr}"),
             Protocol::Tls(name) => write!(f, "tls://{addr}#{}", name.to_str()),
             Protocol::Https(ServerName::IpAddress(_), uri) => write!(f, "https://{addr}{}", uri.path()),

@@ -117,8 +117,12 @@ async fn all_cases_get_the_expected_responses() {
             let (recursors, fallback) = (start(&case.recursors).await, start(&case.fallback).await);
             let addrs = |servers: &[Upstream]| servers.iter().map(|server| server.addr.into()).collect();
             case.settings.recursion.recursors = addrs(&recursors);
-            if case.recursors.first().is_some_and(|(name, _)| name == "stub") {
-                case.settings.recursion.recursors[0].protocol = lictor_dns::RecursorProtocol::HostStub;
+            for ((name, _), recursor) in case.recursors.iter().zip(&mut case.settings.recursion.recursors) {
+                match name.as_str() {
+                    "stub" => recursor.protocol = lictor_dns::RecursorProtocol::HostStub,
+                    "use-vc" => recursor.protocol = lictor_dns::RecursorProtocol::Tcp,
+                    _ => {}
+                }
             }
             case.settings.fallback = addrs(&fallback);
             let forward = start(&case.forward).await;

@@ -4,6 +4,7 @@
 //! servfail, refused, nxdomain …                 response code
 //! silent-for NAME                               no reply to queries for this name
 //! silent                                        no response
+//! only-tcp                                      no response over UDP
 //! broken                                        a response without its last 13 bytes
 //! wrong-id; other-question                      a response with another ID, or for another name
 //! close                                         TCP connections are closed after each response
@@ -89,7 +90,7 @@ impl Script {
             ("refused", ResponseCode::Refused),
         ];
         let is_name = |words: &[String]| words[0] == query.queries[0].name().to_string();
-        if self.has("silent") || self.words("silent-for").any(is_name) {
+        if self.has("silent") || self.has("only-tcp") && !tcp || self.words("silent-for").any(is_name) {
             return None;
         }
         let mut reply = Message::new(query.metadata.id, MessageType::Response, OpCode::Query);

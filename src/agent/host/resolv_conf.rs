@@ -254,7 +254,12 @@ impl State {
         if settings.host.has_inherited_recursors
             && (recursion.strategy, recursion.timeout) != (usual.strategy, usual.timeout)
         {
-            recursion.recursors.iter_mut().for_each(|recursor| recursor.protocol = RecursorProtocol::Plain);
+            for recursor in &mut recursion.recursors {
+                recursor.protocol = match recursor.protocol {
+                    RecursorProtocol::Inherited { needs_tcp: true } => RecursorProtocol::Tcp,
+                    _ => RecursorProtocol::Plain,
+                };
+            }
         }
     }
 }
@@ -324,6 +329,17 @@ mod tests {
             state.add_to(&mut settings);
             assert_eq!(settings.recursion.recursors[0].protocol, expected);
         }
+    }
+
+    #[test]
+    fn name_servers_that_need_tcp_keep_it_with_another_timeout() {
+        let text = "nameserver 127.0.0.1\nnameserver 10.0.0.2\noptions use-vc";
+        let recursors = recursors(text, &["127.0.0.1:53".parse().unwrap()]);
+        let state = State { has_configured: false, of_file: Found { recursors, ..Found::default() } };
+        let recursion = Recursion { timeout: Duration::from_secs(1), ..Recursion::default() };
+        let mut settings = Settings { recursion, ..Settings::default() };
+        state.add_to(&mut settings);
+        assert_eq!(settings.recursion.recursors[0].protocol, RecursorProtocol::Tcp);
     }
 
     #[test]

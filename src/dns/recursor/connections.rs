@@ -119,7 +119,7 @@ impl Connections {
         let stream = net::Stream::connect(recursor.addr).await?;
         stream.close_if_peer_dies()?;
         let connected = match &recursor.protocol {
-            Protocol::Plain | Protocol::HostStub | Protocol::Inherited { .. } => {
+            Protocol::Plain | Protocol::Tcp | Protocol::HostStub | Protocol::Inherited { .. } => {
                 Connection::tls(stream, clients.for_tls(), recursor.addr.ip().into()).await
             }
             Protocol::Tls(name) => Connection::tls(stream, clients.for_tls(), name.clone()).await,

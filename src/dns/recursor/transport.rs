@@ -63,7 +63,7 @@ async fn ask_with_marker(
     timeout: Duration,
 ) -> Result<io::Result<ParsedResponse>, Elapsed> {
     let to = recursor.addr;
-    if let Protocol::Inherited { needs_tcp: true } = recursor.protocol {
+    if let Protocol::Tcp | Protocol::Inherited { needs_tcp: true } = recursor.protocol {
         return time::timeout(timeout, ask_tcp(to, question, marker)).await;
     }
     if let Protocol::Tls(_) | Protocol::Https(..) = recursor.protocol {
