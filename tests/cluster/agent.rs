@@ -277,6 +277,7 @@ fn http_can_be_served_only_on_a_unix_socket() {
 fn agent_can_run_without_dns_or_http() {
     let agent = Agent::start(&["-dev", "-dns-port=-1"]);
     assert_eq!(agent.request("GET", "/v1/status/leader", "").0, 200);
+    assert!(!agent.log().contains("  DNS:"), "{}", agent.log());
     agent.signal("INT");
     agent.wait_for_log("Caught");
     let agent = Agent::start(&["-dev", "-http-port=-1"]);
