@@ -673,6 +673,10 @@ impl Instance {
         }
         let is_recent = self.dead_since.is_some_and(|death| now < death + LIMIT);
         let obstacle = self.dead_excuse.filter(|_| !is_recent);
+        // A known defect excuses only a response that is marked as stale.
+        if obstacle == Some(Exception::WrittenFailure) && self.knowable_since.is_none() && !is_stale {
+            return Err(Violation::KeepsDead(address));
+        }
         Ok(self.return_excuse.or(obstacle).unwrap_or(Exception::ChangeOnItsWay))
     }
 }
