@@ -464,7 +464,8 @@ fn reset_leaves_and_keeps_what_init_has_not_written() {
     for file in ["data/before.snap", "data/backups/before.snap", "data/own/notes", "data/agent.tgz"] {
         oak.folder.write(file, "saved");
     }
-    let printed = reset(&oak, &["-yes"]).success();
+    // The first server usually has the oldest backup, about which the operator must decide.
+    let printed = reset(&oak, &["-yes", "-delete-backups"]).success();
     elm.wait_for_name(WEB, &[&elm, &yew, &ash]);
     assert_eq!((elm.voters(), oak.token("admin")), (2, admin.clone()));
     for file in ["before.snap", "before.snap.kept", "own/notes", "agent.tgz"] {
