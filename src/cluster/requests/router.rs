@@ -30,6 +30,8 @@ pub struct Router {
     started: Instant,
     /// Until this time, this server handles no request as the leader.
     paused_until: OnceLock<Instant>,
+    /// The same, but only while this server is the only voter.
+    paused_alone_until: OnceLock<Instant>,
 }
 
 /// How current the catalog must be for a request. Writes need [`Consistency::Leader`].
@@ -159,6 +161,7 @@ impl Router {
             leader_wait,
             started: Instant::now(),
             paused_until: OnceLock::new(),
+            paused_alone_until: OnceLock::new(),
         }
     }
 
@@ -167,9 +170,26 @@ impl Router {
         self.paused_until.get_or_init(|| Instant::now() + time);
     }
 
-    /// Returns the end of the pause while it lasts.
+    /// Works like [`Router::pause_once`], but has an effect only while this server is the only voter.
+    pub(crate) fn pause_alone_once(&self, time: Duration) {
+        self.paused_alone_until.get_or_init(|| Instant::now() + time);
+    }
+
+    /// Returns the end of the only voter's pause while it lasts.
+    pub(crate) fn pause_alone_end(&self) -> Option<Instant> {
+        self.paused_alone_until
+            .get()
+            .copied()
+            .filter(|end| Instant::now() < *end && self.raft.peers().len() <= 1)
+    }
+
+    /// Returns the end of the current pause of either kind.
     pub(crate) fn pause_end(&self) -> Option<Instant> {
-        self.paused_until.get().copied().filter(|end| Instant::now() < *end)
+        self.paused_until
+            .get()
+            .copied()
+            .filter(|end| Instant::now() < *end)
+            .or_else(|| self.pause_alone_end())
     }
 
     /// Returns which server handles a request, if this can be decided without waiting.

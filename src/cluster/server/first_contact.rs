@@ -1,9 +1,9 @@
-//! Holds the requests of an only voter that may be an old image: its writes after a boot, and all requests when it meets unknown
-//! servers of its datacenter. Clients find such a server before the real leader does.
+//! Holds the requests of an only voter that may be an old image: after a boot, and when it meets unknown servers of its
+//! datacenter. Clients find such a server before the real leader does. Stale reads, which include DNS, are not held.
 
 use std::{future::pending, path::Path, sync::Arc, time::Duration};
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep_until;
 
 use super::Server;
 use crate::servers::{choice::announced_id, view::ServerView};
@@ -13,7 +13,7 @@ use lictor_raft::ProposeError;
 
 /// Time for another leader to reach this server. After it, this server handles requests again.
 const CONTACT_WAIT: Duration = Duration::from_secs(3);
-/// Time for which an only voter holds writes after a boot, so that other servers can reach it first.
+/// Time for which an only voter holds requests after a boot, so that other servers can reach it first.
 pub(super) const BOOT_WAIT: Duration = Duration::from_secs(1);
 /// Name of the file in the data directory with the boot ID of the server's last start.
 const BOOT_FILE: &str = "boot-id";
@@ -31,13 +31,12 @@ pub(super) fn has_booted(raft_folder: &Path) -> bool {
 }
 
 impl Server {
-    /// Returns once this server may confirm writes after a boot.
+    /// Returns once this server may confirm writes after a boot. Its own writes do not pass the router.
     ///
     /// # Errors
     /// If it has met other servers in the meantime. The write has not happened.
     pub(super) async fn wait_after_boot(&self) -> Result<(), ProposeError> {
-        let must_wait = |end: &Instant| Instant::now() < *end && self.raft.peers().len() <= 1;
-        let Some(end) = self.boot_wait_end.filter(must_wait) else { return Ok(()) };
+        let Some(end) = self.router.pause_alone_end() else { return Ok(()) };
         Box::pin(sleep_until(end)).await;
         if self.router.pause_end().is_some() { Err(ProposeError::NoLeader) } else { Ok(()) }
     }

@@ -133,8 +133,6 @@ pub struct Server {
     last_contacts: Mutex<last_contacts::LastContacts>,
     pub(super) write_durations: WriteDurations,
     row_counter: RowCounter,
-    /// Until this time, an only voter holds writes, because it may be an old image.
-    boot_wait_end: Option<tokio::time::Instant>,
     /// Empty while the service mesh is disabled.
     signing: OnceLock<Signing>,
 }
@@ -202,12 +200,14 @@ impl Server {
         });
         let feed = Feed::new(Arc::new(raft.clone()), datacenters.names().clone());
         let router = Arc::new(Router::new(raft.clone(), addresses, rpc.leader_wait()));
+        if has_booted {
+            router.pause_alone_once(first_contact::BOOT_WAIT);
+        }
         let tokens = TokenResolver::new(setup, Arc::new(raft.clone()), Some(router.clone()));
         duties.tokens = Some(tokens.clone());
         let server = Server {
             identity: identity.clone(),
             members: members.clone(),
-            boot_wait_end: has_booted.then(|| tokio::time::Instant::now() + first_contact::BOOT_WAIT),
             server_view: ServerView::new(members.clone()),
             rpc: rpc.clone(),
             link: Arc::new(Link::new(setup, raft.clone(), router.clone(), tokens.clone(), data_dir)),

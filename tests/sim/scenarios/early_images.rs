@@ -20,7 +20,7 @@ use crate::{
 scenarios![
     image_starts_again_from_the_leader: 0..12,
     booted_image_confirms_no_write_before_the_others_reach_it: 0..4,
-    only_voter_holds_only_writes_and_only_after_a_boot,
+    only_voter_holds_all_but_stale_reads_and_only_after_a_boot,
     image_that_has_run_alone_starts_again: 0..2,
     server_without_a_quorum_refuses_the_image: 0..2,
     image_with_bootstrap_creates_no_second_datacenter,
@@ -162,39 +162,40 @@ fn image_starts_again_from_the_leader() {
     assert!(!printed.contains("Moved") && logs_aside(&scene.oak) == 0, "{printed}");
 }
 
-/// Starts an agent, and returns the first response to a write, with the time from the first response to a read.
-fn first_write(site: &mut Site, token: &str) -> (bool, Duration) {
+/// Starts an agent, and returns whether a request for a key succeeds, with the time from the first response to a stale read.
+fn first_request(site: &mut Site, token: &str, method: &str) -> (bool, Duration) {
     site.agent = None;
     let command = &mut site.command(&["agent", &format!("-config-dir={}", site.folder.display())]);
     site.agent = Some(crate::support::Process::start(command));
-    let send = |method, key| {
-        try_request((site.address, 8500).into(), method, &format!("/v1/kv/{key}?token={token}"), "")
+    let send = |method, query| {
+        try_request((site.address, 8500).into(), method, &format!("/v1/kv/first?token={token}{query}"), "")
     };
-    while send("GET", "none").is_err() {
+    while send("GET", "&stale").is_err() {
         thread::park_timeout(Duration::from_millis(5));
     }
     let start = Instant::now();
-    (send("PUT", "first").is_ok_and(|(status, _)| status == 200), start.elapsed())
+    (send(method, "").is_ok_and(|(status, _)| status == 200), start.elapsed())
 }
 
 fn booted_image_confirms_no_write_before_the_others_reach_it() {
     let mut scene = Scene::new(Past { has_admitted_others: seed() % 2 == 1, restarts: false });
     sleep(30);
     machine(&scene.oak.address.to_string()).disk.boot();
-    let (is_confirmed, _) = first_write(&mut scene.oak, &scene.admin);
+    let (is_confirmed, _) = first_request(&mut scene.oak, &scene.admin, "PUT");
     scene.assert_healed();
     let is_stored = scene.elm.request(&scene.admin, "GET", "/v1/kv/first", "").0 == 200;
     assert!(is_stored || !is_confirmed, "a confirmed write is lost");
 }
 
-fn only_voter_holds_only_writes_and_only_after_a_boot() {
+fn only_voter_holds_all_but_stale_reads_and_only_after_a_boot() {
     let mut oak = Site::joined("oak", &[]);
     let admin = oak.token("admin");
-    for has_booted in [false, true, false] {
+    for (method, has_booted) in [("PUT", false), ("PUT", true), ("GET", true), ("GET", false), ("PUT", false)]
+    {
         if has_booted {
             machine(&oak.address.to_string()).disk.boot();
         }
-        let (is_confirmed, time) = first_write(&mut oak, &admin);
+        let (is_confirmed, time) = first_request(&mut oak, &admin, method);
         assert!(is_confirmed && (time > Duration::from_millis(500)) == has_booted, "{time:?}");
     }
 }
