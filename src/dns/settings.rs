@@ -297,7 +297,7 @@ pub enum Protocol {
     Inherited { needs_tcp: bool },
     /// The same for the resolver of this host that forwards to the agent. It gets only the host names in the agent's records.
     HostStub,
-    /// Only TCP.
+    /// TCP for all queries, as `options use-vc` in `resolv.conf` demands.
     Tcp,
     /// DNS over TLS. The recursor must have a certificate for this name.
     Tls(ServerName<'static>),

@@ -30,7 +30,7 @@ pub struct Router {
     started: Instant,
     /// Until this time, this server handles no request as the leader.
     paused_until: OnceLock<Instant>,
-    /// The same, but only while this server is the only voter.
+    /// End of a second pause, which applies only while this server is the only voter.
     paused_alone_until: OnceLock<Instant>,
 }
 

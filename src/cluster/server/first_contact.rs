@@ -1,5 +1,5 @@
 //! Holds the requests of an only voter that may be an old image: after a boot, and when it meets unknown servers of its
-//! datacenter. Clients find such a server before the real leader does. Stale reads, which include DNS, are not held.
+//! datacenter. Clients find such a server before the real leader does. Stale reads, which DNS uses by default, are not held.
 
 use std::{future::pending, path::Path, sync::Arc, time::Duration};
 
@@ -31,7 +31,8 @@ pub(super) fn has_booted(raft_folder: &Path) -> bool {
 }
 
 impl Server {
-    /// Returns once this server may confirm writes after a boot. Its own writes do not pass the router.
+    /// Returns once this server may confirm writes after a boot.
+    /// The server's own writes bypass the router's pause, so they wait here.
     ///
     /// # Errors
     /// If it has met other servers in the meantime. The write has not happened.

@@ -673,7 +673,7 @@ impl Instance {
         }
         let is_recent = self.dead_since.is_some_and(|death| now < death + LIMIT);
         let obstacle = self.dead_excuse.filter(|_| !is_recent);
-        // A known defect excuses only a response that is marked as stale.
+        // This known defect excuses only a response that is marked as stale.
         if obstacle == Some(Exception::WrittenFailure) && self.knowable_since.is_none() && !is_stale {
             return Err(Violation::KeepsDead(address));
         }

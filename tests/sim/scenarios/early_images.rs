@@ -162,7 +162,7 @@ fn image_starts_again_from_the_leader() {
     assert!(!printed.contains("Moved") && logs_aside(&scene.oak) == 0, "{printed}");
 }
 
-/// Starts an agent, and returns whether a request for a key succeeds, with the time from the first response to a stale read.
+/// Starts an agent, waits until it answers a stale read, and sends a request for a key. Returns its success and its duration.
 fn first_request(site: &mut Site, token: &str, method: &str) -> (bool, Duration) {
     site.agent = None;
     let command = &mut site.command(&["agent", &format!("-config-dir={}", site.folder.display())]);
